@@ -26,6 +26,7 @@ from activebroker.events.columns.nested import Maybe, Struct
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.values import Either
 from activebroker.events.types import EventType
+from predicate_extract.algebra.projection import Projection, of
 
 
 @dataclass(frozen=True)
@@ -56,6 +57,12 @@ class FieldPath:
     @property
     def field(self) -> pa.Field | None:
         return None if self.kind is None else self.kind.field(".".join(self.steps))
+
+    @property
+    def projection(self) -> Projection:
+        """The fields that an event needs for it."""
+        paths = self.spellings or [self]
+        return of((*each.steps, *(each.rest.split(".") if each.rest else ())) for each in paths)
 
     def value(self, content: Any, default: Any = None) -> Any:
         """`default` is for a content that lacks a key. What is in a declared None is None."""

@@ -10,9 +10,16 @@ from typing import Any, Protocol
 
 from msgspec import structs
 
-from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
+from activebroker.core.errors import (
+    Cause,
+    Closed,
+    DeadlineExceeded,
+    InvalidOption,
+    ReplayFailed,
+    Unreachable,
+)
 from activebroker.core.timeouts import QUERY_TIMEOUT, REQUEST_TIMEOUT
-from activebroker.events import Event, EventType, TypeDescription, load
+from activebroker.events import Event, EventType, TypeDescription, load, projection_of
 from activebroker.fabric.failure_log import FailureLog
 from activebroker.filters import Failure
 from activebroker.protocol.letters import (
@@ -25,6 +32,7 @@ from activebroker.protocol.letters import (
     Round,
 )
 from activebroker.protocol.messages import CallBody
+from predicate_extract.algebra.projection import text
 
 FIRST_LOOK, LAST_LOOK = 0.005, 0.25  # seconds between two looks of `wait`; each is twice the last
 
@@ -43,12 +51,14 @@ class DeadLetter(Failure, frozen=True, dict=True):
     `number` counts the channel's failures from 1; it is 0 if this process knows the failure only
     from the filter. `replayable` is true if the event is kept. `in_doubt` is true if the event
     failed just before a crash, and may have succeeded since or still succeed; it is replayed only
-    if named explicitly.
+    if named explicitly. `projection` names the fields that the event has, if the filter was sent
+    only some; else it is None.
     """
 
     number: int = 0
     replayable: bool = False
     in_doubt: bool = False
+    projection: tuple[str, ...] | None = None
 
     @cached_property
     def event(self) -> Event | None:
@@ -72,8 +82,9 @@ class DeadLetter(Failure, frozen=True, dict=True):
         return origin
 
     def as_dict(self) -> dict[str, Any]:
-        """Its fields, which are strings, integers and booleans; and `origin`, if it has one."""
-        return structs.asdict(self) | ({"origin": self.origin} if self.origin else {})
+        """Its fields as plain data, with `origin` and `projection` only if it has them."""
+        fields = {name: each for name, each in structs.asdict(self).items() if each is not None}
+        return fields | ({"origin": self.origin} if self.origin else {})
 
 
 class DeadLetters(FailureLog):
@@ -154,14 +165,29 @@ class DeadLetters(FailureLog):
         Each meets the present state of its supplier's instance, and of its key. Those that succeed
         are removed; those that fail again stay, with the new error. `timeout` is for each 1,000.
 
+        A letter whose `projection` lacks a field that is needed now stays as it is, and the call
+        raises ReplayFailed after it has replayed the others.
+
         Raises Closed, and ReplayFailed; it is safe to call this again after an error.
         """
         body = ReplayLetters(self._channel, timeout, _numbers(letters))
-        succeeded = 0
+        succeeded = narrow = 0
         while True:
             with self._member.steady():  # not repeated on another node: the count would be wrong
                 done: Round = self._member.request(body, timeout + REQUEST_TIMEOUT)
-            succeeded += done.succeeded
+            succeeded, narrow = succeeded + done.succeeded, narrow + done.narrow
+            if done.after >= done.upto and narrow:
+                raise ReplayFailed(
+                    f"{narrow:,} of the dead letters of channel {self._channel!r} stay: they have "
+                    "only the fields of their projection, and the filter or its subscribers now "
+                    f"need more. Of the others, {succeeded:,} succeeded. Replay them to a version "
+                    'that needs no other fields, or discard them. With fields="all", later letters '
+                    "are whole.",
+                    cause=Cause.REFUSED,
+                    channel=self._channel,
+                    succeeded=succeeded,
+                    narrow=narrow,
+                )
             if done.after >= done.upto:
                 return succeeded
             body = structs.replace(body, after=done.after, upto=done.upto)
@@ -221,7 +247,12 @@ class DeadLetters(FailureLog):
         about = self._channel, each.filter, each.supplier, each.seq
         texts = each.error, each.traceback, each.content
         letter = DeadLetter(
-            *about, *texts, each.number, bool(each.type), each.number in page.doubted
+            *about,
+            *texts,
+            each.number,
+            bool(each.type),
+            each.number in page.doubted,
+            fields_in(each, page),
         )
         vars(letter).update(_record=each.record, _origin=each.origin)
         if each.type:
@@ -230,6 +261,11 @@ class DeadLetters(FailureLog):
 
     def _event(self, letter: Letter, type: TypeDescription) -> Event:
         return load(self._member.resolve(type), letter.supplier, [letter.event]).events()[0]
+
+
+def fields_in(letter: Letter, page: Page) -> tuple[str, ...] | None:
+    """See `DeadLetter.projection`."""
+    return text(projection_of(page.types[letter.type])) if letter.type else None
 
 
 def _numbers(letters: Iterable[DeadLetter | int] | None) -> tuple[int, ...] | None:

@@ -118,6 +118,7 @@ class Round(msgspec.Struct, frozen=True):
     succeeded: int
     after: int
     upto: int
+    narrow: int = 0  # letters that were left out, since they lack fields
 
 
 class ReplayLetters(Request, frozen=True):

@@ -53,7 +53,9 @@ class BoundAggregate:
     ) -> None:
         self.type, self.scale, self.keys, self.max_open = type_, scale, keys, max_open
         self.aggregates, self.layout, self.is_upgraded = aggregates, layout, is_upgraded
-        gaps = [Part(gap_of(a.name), (), Gap(None), True) for a in aggregates if a.is_added]
+        gaps = [
+            Part(gap_of(a.name), (), Gap(a.reducer.field), True) for a in aggregates if a.is_added
+        ]
         self.parts = [*aggregates, *gaps]
         self.reducers = [part.reducer for part in self.parts]
         self.gap: Time | None = None
@@ -106,6 +108,7 @@ class Reader:
     ) -> None:
         self._keys, self._reducers, self._condition = KeyReader(binding.keys), reducers, condition
         self._reach, self._results = reach, results
+        self._added = {each.reducer for each in binding.aggregates if each.is_added}
 
     def read(self, events: Ordered) -> Iterator[Rows]:
         chosen = None if self._condition is None else self._condition.select(events)
@@ -129,10 +132,21 @@ class Reader:
 
     def _rows(self, picked: Picked) -> Rows:
         events, keys = picked.events, self._keys.read(picked)
-        values = [each.read(picked) for each in self._reducers]
+        values = [_sent(e, picked) if e in self._added else e.read(picked) for e in self._reducers]
         return Rows(
             picked.of(events.times), picked.of(events.numbers), keys, values, picked.indices
         )
+
+
+def _sent(added: Reducer, picked: Picked) -> Values | None:
+    """The values for an aggregate, with None where its `Gap` finds that the field was not sent."""
+    if (field := added.field) is None or (lacks := picked.lacking(field.needs)) is None:
+        return added.read(picked)
+    found = None if lacks.all() else added.read(picked.having(field.needs))
+    data, valid = np.zeros(len(lacks), (field if found is None else found.data).dtype), ~lacks
+    if found is not None:
+        data[~lacks], valid[~lacks] = found.data, True if found.valid is None else found.valid
+    return Values(data, valid)
 
 
 def pieces(events: Ordered, chosen: Ints | None, make: Any, results: Results) -> list[Rows]:

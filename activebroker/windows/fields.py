@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import cached_property, reduce
-from itertools import chain
+from itertools import chain, compress
 from operator import or_
 from types import GenericAlias
 from typing import Any, NamedTuple, Optional
@@ -32,6 +32,7 @@ from activebroker.events.paths import FieldPath, path_of, present
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Mask
+from predicate_extract.algebra.projection import Projection
 
 Array = npt.NDArray[Any]
 _DTYPES = {pa.int64(): "i8", pa.int32(): "i4", pa.float64(): "f8", pa.bool_(): "?"}
@@ -80,6 +81,23 @@ class Picked:
     def unordered(self) -> Picked:
         """All events, batch after batch."""
         return Picked(replace(self.events, order=None), None, self._cache)
+
+    def lacking(self, fields: Projection) -> Mask | None:
+        """The events that were sent without these fields; None if no batch was."""
+        lacks = [not each.type.has(fields) for each in self.events.batches]
+        if not any(lacks):
+            return None
+        by_row = np.repeat(lacks, list(map(len, self.events.batches)))
+        return by_row if self.rows is None else by_row[self.rows]
+
+    def having(self, fields: Projection) -> Picked:
+        """The other events, to read these fields of them."""
+        batches = self.events.batches
+        has = [each.type.has(fields) for each in batches]
+        by_row = np.repeat(has, list(map(len, batches)))
+        rows = np.flatnonzero(by_row) if self.rows is None else self.rows[by_row[self.rows]]
+        events = replace(self.events, batches=list(compress(batches, has)), order=None)
+        return Picked(events, (np.cumsum(by_row) - 1)[rows], {})
 
     def column(self, path: FieldPath) -> pa.Array:
         key = path.steps, len(path.spellings)
@@ -139,6 +157,7 @@ class Field:
     def __init__(self, type_: EventType, name: str | None, user: str, raw: bool = True) -> None:
         self.name = name
         self.path = FieldPath() if name is None else path_of(type_, name, user)
+        self.needs = self.path.projection
         self.kind: Kind | None = None
         self.nullable = True
         self.annotation: Any = Json  # of its values other than None

@@ -327,15 +327,21 @@ class Extent(Reducer):
 
 
 class Gap(Reducer):
-    """Whether an aggregate has missed events of a window, because an upgrade added it later."""
+    """Whether an aggregate has missed events of a window, because an upgrade added it after they
+    were aggregated, or were sent without its `field`."""
 
     accumulators = (FLAG,)
 
     def unknown(self) -> tuple[Accumulator, ...]:
         return (Accumulator(np.bool_, True),)
 
+    def read(self, picked: Picked) -> Values | None:
+        lacks = None if self.field is None else picked.lacking(self.field.needs)
+        return None if lacks is None else Values(lacks)
+
     def add(self, state: State, slots: Ints, values: Any, times: Times) -> None:
-        pass
+        if values is not None:
+            state[0][slots[values.data]] = True
 
     def merge(self, state: State, slots: Ints, other: State, suppliers: Array | None) -> None:
         state[0][slots[other[0]]] = True

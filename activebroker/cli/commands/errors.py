@@ -147,7 +147,9 @@ def _show(letter: DeadLetter, traceback: bool, as_json: bool, raw: bool) -> None
     where = f"event {letter.seq} of {letter.supplier}" if letter.seq >= 0 else "a hook"
     where = letter.origin or where
     typer.echo(visible(f"{letter.number}: {letter.filter}, {where}: {letter.error}"))
-    for line in [letter.content, *(letter.traceback.split("\n") if traceback else ())]:
+    fields = letter.projection
+    only = "" if fields is None else f"It has only these fields: {', '.join(fields) or 'none'}."
+    for line in [letter.content, only, *(letter.traceback.split("\n") if traceback else ())]:
         if line:
             typer.echo(f"    {visible(line)}")
 

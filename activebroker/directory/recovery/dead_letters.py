@@ -16,6 +16,8 @@ from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
 from activebroker.directory.model.roles import Keeper, Log
+from activebroker.events import projection_of
+from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.letters import (
     DiscardLetters,
     FeedLetters,
@@ -27,6 +29,7 @@ from activebroker.protocol.letters import (
     Round,
     Run,
 )
+from predicate_extract.algebra.projection import Projection, covers
 
 
 def posted(context: Context, body: LettersPosted) -> None:
@@ -113,9 +116,11 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
     )
     if not letters:
         return Round(0, upto, upto)
+    sent = {name: projection_of(each) for name, each in ledger.types(letters).items()}
+    fitting = [each for each in letters if _suffices(sent[each.type], channel, each.supplier)]
     parts = {each.name: each for each in channel.inner}
     by_part: dict[Derived, list[Letter]] = {}
-    for letter in letters:
+    for letter in fitting:
         by_part.setdefault(parts.get(letter.part, channel), []).append(letter)
     if not all(each.stages for each in by_part):
         raise failure(
@@ -141,7 +146,15 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
         if isinstance(answer, str):
             raise failure(answer, Cause.REFUSED)
         replayed += answer
-    return Round(replayed, letters[-1].number, upto)
+    return Round(replayed, letters[-1].number, upto, len(letters) - len(fitting))
+
+
+def _suffices(sent: Projection, channel: Derived, supplier: str) -> bool:
+    """Whether an event has the fields that a filter reads now, or passes on."""
+    if sent is None:
+        return True
+    own = [e for e in channel.entry.branches if supplier.startswith(branch_prefix(e.parent_name))]
+    return all(covers(sent, each.interest.fields) for each in own or [channel.entry])
 
 
 def _is_below_log(channel: Channel) -> bool:

@@ -30,7 +30,9 @@ class AbsentFields:
     def see(self, parent: str, batch: Batch) -> None:
         self._counts[parent] += len(batch)
         for place, path in list(self._unseen.items()):
-            if place[0] == parent and any(e is not ABSENT for e in path.values(batch, ABSENT)):
+            if place[0] == parent and not batch.type.has(path.projection):  # it was sent before
+                del self._unseen[place]  # an upgrade, and may have had the field
+            elif place[0] == parent and any(e is not ABSENT for e in path.values(batch, ABSENT)):
                 del self._unseen[place]
 
     def errors(self, has_results: bool = False, ended: bool = False) -> list[UnknownField]:

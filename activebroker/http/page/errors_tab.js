@@ -34,6 +34,7 @@ export function errorsTab(node) {
       h("details.letter", { key: each.number, created: (details) => (details.open = n === 0) },
         h("summary", h("b", each.error), h("small", each.origin || (each.seq < 0 ? "in a hook" : `event ${whole(each.seq)} of ${each.supplier}`))),
         each.content && h("pre", each.content),
+        each.projection && h("p.muted", `It has only these fields: ${each.projection.join(", ") || "none"}.`),
         each.traceback && h("pre.traceback", each.traceback),
         each.replayable && h("button", { disabled: mine.isBusy, onclick: () => replay([each.number]) }, "Replay")))),
     h(".bar",

@@ -7,6 +7,7 @@ from pydantic import BaseModel, Field
 
 from activebroker.core.escaping import encodable
 from activebroker.fabric import Fabric
+from activebroker.fabric.dead_letters import fields_in
 from activebroker.protocol.letters import Page, ReadLetters
 from activebroker.protocol.requests import DescribeFilter
 from activebroker.protocol.specs import FilterInfo
@@ -39,6 +40,7 @@ class Letter(BaseModel):
     traceback: str
     content: str = Field(description="A sketch that was made where it failed.")
     replayable: bool
+    projection: list[str] | None = Field(description="The fields that it has; null for all.")
 
 
 class Letters(BaseModel):
@@ -74,6 +76,7 @@ def letters_of(fabric: Fabric, channel: str, after: int) -> Letters:
             number=each.number,
             seq=each.seq,
             replayable=bool(each.type),
+            projection=None if (own := fields_in(each, page)) is None else [*map(encodable, own)],
             **{name: encodable(getattr(each, name)) for name in texts},
         )
         for each in page.letters[:LETTERS]
