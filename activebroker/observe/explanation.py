@@ -46,7 +46,8 @@ def operator_explanation(description: str, parents: Mapping[str, Extraction]) ->
     for parent, each in parents.items():
         label = f"pushed to {parent}" if parent else "pushed"
         table.add_row(plain(label), plain(str(each.predicate), "bold green"))
-        table.add_row("fields", _fields(each))
+        if each.projection is not None or each.why_all:
+            table.add_row("fields", _fields(each))
     parts: list[RenderableType] = [_heading(next(iter(parents.values())))]
     parts += [*_described(description), Padding(table, (1, 2), expand=False)]
     if reasons := tuple(dict.fromkeys(r for each in parents.values() for r in each.reasons)):

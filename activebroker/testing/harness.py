@@ -15,6 +15,7 @@ from activebroker.events import Event
 from activebroker.filters import Failure, unpack
 from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.shared import News
+from activebroker.filters.shipping.lineage import Fields
 from activebroker.filters.statedict import ENTRY_BYTES
 from activebroker.node.effects import RestoreStage, RunStage, SnapshotStage, StoreBlock
 from activebroker.node.execution.block_store import Store
@@ -48,7 +49,12 @@ class FilterResult:
 
 
 def run_filter(
-    filter: object, contents: Iterable[Any], type: Types = None, *, end: bool = True
+    filter: object,
+    contents: Iterable[Any],
+    type: Types = None,
+    *,
+    end: bool = True,
+    fields: Fields = None,
 ) -> FilterResult:
     """Run a filter on a list of contents, without a fabric, and return its output and errors.
 
@@ -62,11 +68,12 @@ def run_filter(
     it is a dict of their types by name.
 
     With `end`, all streams end after the last item, so remaining timers and `on_end` run.
+    `fields` is as for `derive`. The filter gets no others, unless it may forward its input.
 
     What the filter raises is returned in `errors`. This call raises what `derive` and `publish`
     would raise, such as InvalidFilter or EventRefused, and InvalidOption for a bad step.
     """
-    script = Script(filter, contents, type, end)
+    script = Script(filter, contents, type, end, fields)
     if script.envelope.batches is not None:  # full batches, which a step for each event would hide
         items = tuple(item for work in script.work for item in work.items)
         script.work = [RunStage(STAGE, items)]

@@ -53,6 +53,8 @@ class Script:
             self.envelope, _, branches = pack_join(spec, parents, key=KEY)
             self._selecting = dict(branches)
         elif isinstance(filter, Mapping):
+            if fields not in (None, "all"):
+                raise InvalidOption("Matches have all fields: leave out fields=.")
             self.envelope = pack_each(filter, self._types[None], key=KEY)[0]
             self._selecting = {}
         else:
@@ -119,9 +121,11 @@ class Script:
         published[stream] += 1
         envelope = self._selecting.get(parent, self.envelope)
         chunk, interest = Chunk(batch, upto=(0, 1)), interest_of(envelope)
+        paths = None if envelope.passes_on else envelope.projection
         if interest.tracked is not None:
-            return tuple(each.batch for each, _ in thinned(chunk, interest.tracked, False))
-        return (batch,) if select(chunk, interest) else ()
+            kept = (each.batch for each, _ in thinned(chunk, interest.tracked, False))
+            return tuple(each.project(paths) if each.type is batch.type else each for each in kept)
+        return (batch.project(paths),) if select(chunk, interest) else ()
 
 
 def _common_class(steps: list[Any]) -> type:

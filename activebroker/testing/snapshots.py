@@ -9,6 +9,7 @@ from typing import Any
 from activebroker.events import sketch
 from activebroker.filters import Failure
 from activebroker.filters.pickling.identity import is_equal
+from activebroker.filters.shipping.lineage import Fields
 from activebroker.testing.harness import Checkpoint, FilterResult, Harness, joined, play
 from activebroker.testing.script import Script, Types
 
@@ -29,7 +30,12 @@ class SnapshotMismatch(AssertionError):
 
 
 def check_snapshots(
-    filter: object, contents: Iterable[Any], type: Types = None, *, end: bool = True
+    filter: object,
+    contents: Iterable[Any],
+    type: Types = None,
+    *,
+    end: bool = True,
+    fields: Fields = None,
 ) -> FilterResult:
     """Check that a filter can be moved or recovered after any event, and return its result.
 
@@ -42,7 +48,7 @@ def check_snapshots(
     snapshot that fails, and otherwise what `run_filter` raises.
     """
     __tracebackhide__ = True  # for pytest
-    check = _Check(Script(filter, contents, type, end))
+    check = _Check(Script(filter, contents, type, end, fields))
     if (mismatch := check.repeat() or check.save() or check.restore()) is not None:
         raise mismatch
     return joined(check.expected)

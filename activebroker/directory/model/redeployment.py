@@ -183,6 +183,8 @@ def remedy(known: Channel, body: Derive, right: str = "") -> str:
     if _later(known, body) is None:
         old, new = (sorted({table.name for table in e.envelope.tables}) for e in (known, body))
         what = "it has another filter."
+        if known.envelope.fields != body.envelope.fields:
+            what = f"its filter has fields={known.envelope.fields!r}."
         if old and new and old != new:
             what = (
                 f"its filter reads the tables {old}, and this one reads {new}. A file is another "

@@ -71,8 +71,10 @@ def needed(
         names += reads.names
         keys = (each.function for each in names if isinstance(each, KeyFunction))
         code = [*reads.code, *(of_function(each, type_) for each in keys)]
-    elif spec.operator is not None or hasattr(spec.instance, "__reads__"):
+    elif hasattr(spec.instance, "__reads__"):
         return Usage(why_all=_FORWARDS, used=None)
+    elif spec.operator is not None:  # a pattern or a join, as all of its kind
+        return Usage(used=None)
     else:
         code = [found or extraction_of(spec, type_, channel=parent or None)]
         passes_on = code[0].passes_on and spec.transform is None
@@ -115,7 +117,10 @@ def sent(
         remedy = f"; fields={listed} sends less" * bool(listed)
         return need if is_safe else Usage(why_all=_MAY_RAISE + remedy)
     if need.used is None:
-        raise InvalidFilter(f"{spec.name} needs all fields: {need.why_all}. Leave out fields=.")
+        raise InvalidFilter(
+            f"{spec.name} needs all fields ({need.why_all or _FORWARDS}): leave out fields=, or "
+            "first map the events to fewer fields."
+        )
     if not parent:
         check_names(spec, [type_], need.used)
     given = projection.of(

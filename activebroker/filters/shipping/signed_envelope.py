@@ -163,7 +163,7 @@ def verify(envelope: Envelope, key: bytes) -> None:
     if envelope.version < OLDEST_VERSION:
         raise PayloadRefused(
             f"Filter {envelope.name} has payload version {envelope.version}; this process reads "
-            f"{PAYLOAD_VERSION}. Use the same activebroker release on both sides."
+            f"{OLDEST_VERSION}. Use the same activebroker release on both sides."
         )
     if hashlib.sha256(envelope.body).hexdigest() != envelope.code_hash:
         raise PayloadRefused(f"Filter {envelope.name}: the code hash does not fit the code.")
