@@ -71,6 +71,10 @@ class Feature(StrEnum):
     FOLDED = auto()  # exact filters
     UNDECIDED = auto()  # rows, on which such a filter raises
     LAGGING = auto()  # a subscriber leaves a shared stream, and returns
+    # Projections
+    FIELDS = auto()  # of subscriptions
+    PROJECTED = auto()  # filters with `fields=`
+    EXACT_TRANSFORM = auto()
 
 
 F = Feature
@@ -106,6 +110,9 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.WHERE: 0.12,
     F.FOLDED: 0.15,
     F.LAGGING: 0.12,
+    F.FIELDS: 0.3,
+    F.PROJECTED: 0.25,
+    F.EXACT_TRANSFORM: 0.12,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),

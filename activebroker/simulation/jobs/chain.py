@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import lru_cache
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -66,6 +67,7 @@ class Chain:
         self.mended_early = False  # before a source had read a filter's bad events again
         self.replayed = False  # letters may have been
         self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
+        self.failed: list[dict[str, Any]] = []  # and the fields of their events
         self.total: int | None = None  # in the end: the value of the shared object
         self.table = TableHistory()
         self._programs, self._users, self._world = programs, programs.users, programs.world
@@ -98,6 +100,7 @@ class Chain:
             link.max_wait,
             link.by_function,
             link.reads,
+            link.projects,
         )
 
     def _failure(self, link: Link) -> type[Exception] | None:
@@ -315,20 +318,21 @@ class Chain:
             after = page.letters[-1].number
             # After a recovery, the event of such a letter has succeeded.
             letters = (e for e in page.letters if not (may_mend and e.number in page.doubted))
-            traces += (trace for each in letters for trace in _traces_in(each, page))
+            traces += (trace for each in letters for trace in self._traces_in(each, page))
+
+    def _traces_in(self, letter: Letter, page: Page) -> list[str]:
+        """Its event is a reading, or the partial result of a pane."""
+        if not letter.type:
+            return [NO_EVENT + letter.error.partition(":")[0]]
+        type = _type_of(page.types[letter.type])
+        (row,) = load(type, "", [letter.event]).columns.to_pylist()
+        if "trace" in row:
+            self.failed.append(row)
+            self._world.counts["projected letters"] += len(row.get("ones", ())) < 2
+            return [row["trace"]]
+        return list(loads(row["a0_0"])[0]) if row["mark"] == STATE else []
 
 
 @lru_cache(64)
 def _type_of(description: TypeDescription) -> EventType:
     return TypeRegistry().resolve(description)
-
-
-def _traces_in(letter: Letter, page: Page) -> list[str]:
-    """Its event is a reading, or the partial result of a pane."""
-    if not letter.type:
-        return [NO_EVENT + letter.error.partition(":")[0]]
-    type = _type_of(page.types[letter.type])
-    (row,) = load(type, "", [letter.event]).columns.to_pylist()
-    if "trace" in row:
-        return [row["trace"]]
-    return list(loads(row["a0_0"])[0]) if row["mark"] == STATE else []

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterator
+from typing import Any
 
 from activebroker.core.streams import supplier_in
+from activebroker.events import Batch
 from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
 from activebroker.simulation.jobs.allowance import Losses
@@ -16,6 +18,7 @@ from activebroker.simulation.jobs.filters import (
     UNDECIDED,
     UNWANTED,
     WRONG_TIME,
+    Reading,
     as_reading,
 )
 from activebroker.simulation.jobs.functions import ROWS
@@ -77,6 +80,8 @@ class Checker:
             for wrong in self._read(reader):
                 kind, _, what = wrong.partition(": ")
                 yield f"{kind}: {reader.name}: {what}"
+        for row in self._chain.failed:
+            self._completed("a dead letter", row)
         for depth, link in enumerate(self._chain.links):
             if self._is_known(depth):
                 yield from self._letters(link, depth)
@@ -127,7 +132,7 @@ class Checker:
     def _read(self, reader: Reader) -> Iterator[str]:
         got = []
         for batch in reader.batches():
-            for content in batch.contents():
+            for content in self._contents(reader, batch):
                 reading = as_reading(content)
                 got.append(
                     Row(reading.n, reading.group, reading.trace, supplier_in(batch.supplier))
@@ -140,6 +145,29 @@ class Checker:
             yield from self._undecided(reader)
         else:
             yield from self._accounted(reader, got)
+
+    def _contents(self, reader: Reader, batch: Batch) -> list[Any]:
+        """Readings get the fields that the subscription has not asked for from the oracle."""
+        fields = reader.consumer.interest.fields if reader.consumer else None
+        if not batch.type.has(fields):
+            self._world.violated("fields", f"{reader.name} gets {batch.projection} for {fields}")
+            return []
+        if "trace" not in batch.type.field_names:
+            return list(batch.contents())
+        rows = batch.columns.to_pylist()
+        self._world.counts["projected events checked"] += len(rows) * (fields is not None)
+        return [self._completed(reader.name, row) for row in rows]
+
+    def _completed(self, where: str, row: dict[str, Any]) -> Reading:
+        """Check the fields of an event or a dead letter that no filter changes."""
+        origin = self._origins(row["trace"])[0]
+        due = origin.publisher.rows[origin.number]
+        known = ("n", "group", "gate") if row["trace"] == due.trace else ("group",)
+        same = {name: getattr(due, name) for name in known}
+        same["ones"] = dict.fromkeys(row.get("ones", ()), 1)
+        if wrong := {name: row[name] for name in same if row.get(name, same[name]) != same[name]}:
+            self._world.violated("fields", f"{where} has {wrong} for {due}")
+        return Reading(row.get("n", 0), due.group, row["trace"], marks=row.get("marks", ""))
 
     def _compared(self, reader: Reader, got: list[Row]) -> Iterator[str]:
         is_ordered = self._is_ordered(reader.depth)
@@ -313,7 +341,7 @@ class Checker:
                 counts, due = ([count % TIMER for count in each] for each in (counts, due))
             if counts != due:
                 yield f"state: {kind} counts {[row.trace for row in lane]} as {counts}, not {due}"
-        if kind not in ("rules", *FUNCTIONS) and not self.lossy:
+        if kind not in ("rules", "exact", *FUNCTIONS) and not self.lossy:
             yield from self._numbering(link, rows, expected.rows)
 
     def _numbering(self, link: Link, seen: list[Row], rows: list[Row]) -> Iterator[str]:

@@ -26,7 +26,16 @@ from activebroker.simulation.jobs import filters, functions
 from activebroker.simulation.jobs.filters import GAP, LATENESS, READING, SIZE, UNWANTED, first_gate
 from activebroker.simulation.model.filters import KEY, payload_of
 from activebroker.simulation.model.job import FUNCTIONS, HISTORY, OPERATORS, STATELESS, TABLE, Kind
-from activebroker.windows import Aggregate, Collect, Count, Fold, IntervalJoin, Session, Tumbling
+from activebroker.windows import (
+    Aggregate,
+    Collect,
+    Count,
+    Fold,
+    IntervalJoin,
+    Session,
+    Sum,
+    Tumbling,
+)
 
 CACHED = 4096
 CONSISTENCIES = "eventual", "sequential", "lease"
@@ -36,6 +45,7 @@ CLASSES: dict[str, type[filters.Select]] = {
     "rules": filters.Select,
     "twice": filters.Twice,
     "unsaved": filters.Unsaved,
+    "exact": filters.Exact,
     "count": filters.Tally,
     "join": filters.Tally,
     "table": filters.Table,
@@ -64,6 +74,7 @@ class Code(NamedTuple):
     max_wait: float
     by_function: bool
     reads: str
+    projects: bool
 
 
 class Packed(NamedTuple):
@@ -83,6 +94,7 @@ def packed(code: Code) -> Packed:
         above, filter = filter.halves(READING)
         first_half, input, *_ = _pack(FilterSpec.of(above), READING)
     spec = FilterSpec.of(filter).partitioned() if code.partitioned else FilterSpec.of(filter)
+    spec = spec.with_fields(_fields(code, 0))
     return _pack(spec, input, code.parents)._replace(first_half=first_half)
 
 
@@ -114,7 +126,7 @@ def upgrade(
     filter = _filter(code, version)
     filter = filter.halves(READING)[input is not READING] if code.partial else filter
     parents = [(each, input) for each in code.parents or ("",)]
-    new = pack_successor(running, filter, None, parents, key=KEY)
+    new = pack_successor(running, filter, None, parents, key=KEY, fields=_fields(code, version))
     return Reconfigure("", new.envelope, "", 0.0, True, *branch_steps(branches, new.branches, KEY))
 
 
@@ -137,6 +149,17 @@ def _pack(spec: FilterSpec, input: EventType, parents: tuple[str, ...] = ()) -> 
         return Packed(*pack_join(spec, [(name, input) for name in parents], key=KEY, named=True))
     envelope = pack(spec, input, analyse(spec, input), key=KEY, named=True)
     return Packed(envelope, spec.output_type(input))
+
+
+def _spare(code: Code, version: int) -> str:
+    """Events that wait in time order keep the fields with which they came."""
+    return "odd" if version % 2 and not code.watermark else "even"
+
+
+def _fields(code: Code, version: int) -> tuple[str, ...] | None:
+    only_selects = code.kind in ("select", "unsaved") and not (code.reads or code.awaits)
+    others = () if only_selects else ("n", "group", "marks", "blob")
+    return ("trace", "gate", f"ones.{_spare(code, version)}", *others) if code.projects else None
 
 
 def _filter(code: Code, version: int) -> Any:
@@ -184,6 +207,7 @@ def _class(code: Code, version: int, table: Any) -> Any:
     elif code.consistency:
         own["total"] = Shared(0, code.consistency)
     mixins: list[type] = [functions.Awaiting] * code.awaits
+    mixins += [filters.Odd if _spare(code, version) == "odd" else filters.Even] * code.projects
     if code.reads:
         is_plain = (code.kind, code.reads) == ("select", "keys")
         mixins.append(functions.Listed if is_plain else functions.Lookup)
@@ -208,6 +232,6 @@ def _operator(code: Code, version: int) -> Any:
     for name, field in (("traces", "trace"), ("marks", "marks")):
         fold = Fold(list, filters.appended, field=field, merge=operator.add, type=list[str])
         options[name] = fold if code.partial else Collect(field)
-    options |= {"count": Count()} | ({"gained": Count()} if version else {})
+    options |= {"count": Count()} | ({"gained": Sum("ones.odd")} if version else {})
     shape = Session(GAP) if code.kind == "session" else Tumbling(SIZE)
     return Aggregate(shape, where=_wanted(code.kind, version), partial=code.partial, **options)

@@ -33,6 +33,18 @@ def first_gate(kind: Kind) -> int:
 
 
 @dataclass(frozen=True)
+class Ones:
+    """Even versions of a projected filter need one field, and odd versions the other. No event
+    has the defaults."""
+
+    even: int = 0
+    odd: int = 0
+
+
+ONES = Ones(1, 1)
+
+
+@dataclass(frozen=True)
 class Reading:
     """`n` is its time, and `group` its key. `trace` names the published events that it is made
     of, and tells it from all others."""
@@ -43,13 +55,16 @@ class Reading:
     gate: int = 0
     marks: str = ""
     blob: bytes = field(default=b"", repr=False)
+    ones: Ones = field(default=Ones(), repr=False)
 
     def marked(self, kind: str, version: int, count: int) -> Reading:
         marks = f"{self.marks} {kind}|{self.trace}|{version}|{count}"
-        return Reading(self.n, self.group, self.trace, self.gate, marks, self.blob)
+        return Reading(self.n, self.group, self.trace, self.gate, marks, self.blob, ONES)
 
     def copied(self, sign: str = "'") -> Reading:
-        return Reading(self.n, self.group, self.trace + sign, self.gate, self.marks, self.blob)
+        return Reading(
+            self.n, self.group, self.trace + sign, self.gate, self.marks, self.blob, ONES
+        )
 
 
 READING = EventType.of(Reading)
@@ -76,6 +91,32 @@ class Select(FIFOFilter):
 
     def take(self, event: Event) -> None:
         super().enqueue(event)
+
+
+class Even(Select):
+    def take(self, event: Event) -> None:
+        if event.content.ones.even == 1:
+            super().take(event)
+
+
+class Odd(Select):
+    def take(self, event: Event) -> None:
+        if event.content.ones.odd == 1:
+            super().take(event)
+
+
+class Exact(Select):
+    """Its parameter decides which fields it reads. From group 2 on, only Python has the product."""
+
+    output = Reading
+    stateless = True
+
+    def take(self, event: Event) -> None:
+        old = event.content
+        one = old.ones.odd if self.version % 2 else old.ones.even
+        group = old.group if old.group * 2**62 >= old.group else -1
+        marks = old.marks + " exact|" + old.trace + f"|{self.version}|0"
+        self.forward(Reading(old.n, group, old.trace, old.gate, marks, b"", Ones(one, one)))
 
 
 class Twice(Select):
@@ -223,17 +264,19 @@ class Adapter(FIFOFilter):
 def as_reading(content: Any) -> Reading:
     """The content of an event of any link."""
     if hasattr(content, "trace"):
-        return Reading(content.n, content.group, content.trace, content.gate, content.marks)
+        return Reading(
+            content.n, content.group, content.trace, content.gate, content.marks, b"", ONES
+        )
     if hasattr(content, "names"):
         return as_reading(content.content).marked("rules", -1, len(content.names))
     if hasattr(content, "traces"):
         traces = f"[{','.join(sorted(content.traces))}={content.count}]"
         group = content.key if hasattr(content, "key") else content.group
-        return Reading(content.end, group, traces, 0, "".join(content.marks))
+        return Reading(content.end, group, traces, 0, "".join(content.marks), b"", ONES)
     is_match = hasattr(content, "first")
     one, other = (content.first, content.second) if is_match else (content.left, content.right)
     traces = f"({one.trace},{other.trace})"
-    return Reading(max(one.n, other.n), one.group, traces, 0, one.marks + other.marks)
+    return Reading(max(one.n, other.n), one.group, traces, 0, one.marks + other.marks, b"", ONES)
 
 
 def appended(values: list[str], value: str) -> list[str]:

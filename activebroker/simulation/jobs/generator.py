@@ -47,8 +47,10 @@ KIND_OF: dict[Feature, Kind] = {
     F.LARGE_STATE: "table",
     F.MAP: "map",
     F.FLAT_MAP: "flat_map",
+    F.EXACT_TRANSFORM: "exact",
 }
 PLAIN: tuple[Kind, ...] = "select", "twice", "count", "keyed"
+UNPROJECTED = *OPERATORS, "rules", "model", "exact"  # these get no `fields=`
 # The first step of a feature always comes, and each of the others in a third of its jobs.
 STEPS: dict[Feature, tuple[Do, ...]] = {
     F.MOVE: ("move", "move", "move", "move sink"),
@@ -66,6 +68,7 @@ STEPS: dict[Feature, tuple[Do, ...]] = {
     F.TABLE: ("change table", "move table", "move table"),
     F.WHERE: ("publish", "unsubscribe"),
     F.FOLDED: ("publish", "move narrow", "unsubscribe", "status"),
+    F.FIELDS: ("subscribe", "subscribe", "subscribe", "unsubscribe", "unsubscribe"),
 }
 
 
@@ -98,6 +101,8 @@ def draw_job(
     if F.SHARED_STREAM in features:
         job = replace(job, crowd=_crowd(rng, features))
         options = replace(options, shared_from=rng.choice((1, 2)) if job.crowd else 1)
+    if F.FIELDS in features:
+        job = replace(job, fields=rng.randrange(1, 1000))
     return Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
 
 
@@ -200,6 +205,10 @@ class _Chain:
             self._give(lambda e: e.kind not in (*ALIGNED, "rules"), pick(PLAIN), fails=True)
         if has(F.SLOW):
             self._give(lambda e: e.kind != "select", "count", slow=True)
+        for _ in range(2 * has(F.PROJECTED)):
+            self._give(lambda e: e.kind not in UNPROJECTED, pick(PLAIN), projects=True)
+        if has(F.FIELDS) and rng.random() < 0.4:  # it passes on what subscribers need
+            self._give(lambda e: e.kind == "select", "select")
         if links[0].place < 2:
             self._add("unsaved")
         rng.shuffle(links)

@@ -101,7 +101,7 @@ def expect(link: Link, rows: list[Row], letters: Collection[str], jumps: bool) -
     dropped = found.unwanted.union(letters)
     found.counts = dict(_counts(link, rows, dropped))
     found.rows = [row for row in rows if row.trace not in dropped]
-    if kind in FUNCTIONS:
+    if kind in (*FUNCTIONS, "exact"):
         found.counts = dict.fromkeys(found.counts, 0)
     if kind in ("twice", "flat_map"):
         found.rows = [each for row in found.rows for each in _twice(row, "+'"[kind == "twice"])]

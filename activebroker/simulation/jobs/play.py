@@ -52,6 +52,7 @@ BY_KINDS = {
     F.MAP: ("map",),
     F.FLAT_MAP: ("flat_map",),
     F.BATCHES: ("model",),
+    F.EXACT_TRANSFORM: ("exact",),
 }
 BY_COUNTS = {
     F.DATA: "data writes",
@@ -64,6 +65,7 @@ BY_COUNTS = {
     F.FOLDED: "inputs with used folds",
     F.LAGGING: "returns to a stream",
     F.UNDECIDED: "undecided rows",
+    F.FIELDS: "projected events checked",
 }
 
 
@@ -337,6 +339,7 @@ class Play:
             F.PARTIAL: any(each.partial for each in links),
             F.IDLE_TIMEOUT: any(each.idles for each in links),
             F.MAX_WAIT: any(each.max_wait for each in links),
+            F.PROJECTED: any(each.projects for each in links),
             F.ASYNC: any(each.awaits for each in links),
             F.KEY_FUNCTION: any(each.by_function for each in links),
             F.AS_OF: any(each.reads == "as of" for each in links),

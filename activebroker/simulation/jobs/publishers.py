@@ -27,6 +27,7 @@ from activebroker.simulation.jobs import code
 from activebroker.simulation.jobs.chain import RIGHT_SUPPLIER, Chain
 from activebroker.simulation.jobs.filters import (
     MAX_JUMP,
+    ONES,
     POISON,
     POISONED,
     READING,
@@ -254,7 +255,7 @@ class Publishers:
             n, trace = time * UNIT + 1 + self.all.index(own), f"{own.name}:{index}"
             own.rows.append(Row(n, group, trace, own.name, gate, stream))
             self.origins[trace] = Origin(own, index, world.env.now, *versions, is_last, *rows)
-            readings.append(Reading(n, group, trace, gate, "", bytes(self._options.blob)))
+            readings.append(Reading(n, group, trace, gate, "", bytes(self._options.blob), ONES))
         world.counts["events published"] += len(events)
         world.note("step", own.host or OWNER, f"{own.name} publishes {first}, {len(events)} events")
         if (supplier := own.supplier) and supplier.supply:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import math
+import random
 from collections.abc import Callable
 from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
@@ -44,9 +47,11 @@ from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.user_records import Consumer
 from activebroker.simulation.world.users import pick
 from predicate_extract import Predicate
+from predicate_extract.algebra import projection
 
 SINK, MIRROR = "out", "mirror"
 ALWAYS = -math.inf
+OPTIONAL = "group", "gate", "marks", "blob", "ones.even", "ones.odd"  # for a subscription
 
 
 @dataclass(eq=False)
@@ -171,6 +176,8 @@ class Readers:
         pace, interest = (narrow or world.options).pace or None, EVERYTHING
         if narrow and narrow.by == "where":
             interest = Interest(Predicate.parse(f"group IN (0, {narrow.group})").to_json())
+        if self._job.fields and self._chain.type_at(depth) is READING:
+            interest = replace(interest, fields=self._draw_fields(depth))
         while True:
             host, inlet = (
                 (yield from self._programs.host(at)),
@@ -199,6 +206,13 @@ class Readers:
             reader := Reader(who, depth, began, lambda: intake.batches, consumer, narrow)
         )
         return reader
+
+    def _draw_fields(self, depth: int) -> projection.Projection:
+        """The marks at the end of the chain show all states."""
+        rng = random.Random(f"{self._job.fields} {len(self.all)}")
+        names = ["n", "trace", *rng.sample(OPTIONAL, rng.randrange(4))]
+        names += ["marks"] * (depth == len(self._job.links))
+        return projection.parse(names if rng.random() < 0.85 else None)
 
     def _logged(self) -> list[Batch]:
         records = (each for disk in self._world.disks_of("log") for each in disk.records)
@@ -246,7 +260,8 @@ class Readers:
             yield from self._programs.attempt(Move(name, to, "", self._world.options.patience))
 
     def unsubscribe(self, step: Step) -> None:
-        own = pick([e for e in self.all if e.narrow and e.has_stayed], step.object)
+        guests = (e for e in self.all if e.narrow or (self._job.fields and e.since != ALWAYS))
+        own = pick([each for each in guests if each.has_stayed], step.object)
         if own and own.consumer and is_ready(own.consumer.host):
             own.has_unsubscribed = True
             self._users.leave(own.consumer)

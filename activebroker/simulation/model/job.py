@@ -31,6 +31,7 @@ Kind = Literal[
     "map",
     "flat_map",
     "model",  # map_batches
+    "exact",  # a transform that runs on columns
 ]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 JOINS = "join", "keyed_join", "interval_join"
@@ -39,7 +40,7 @@ OPERATORS = *WINDOWS, "pattern", "interval_join"  # their results are a stream o
 ALIGNED = *OPERATORS, "aligned", "keyed_join"
 SHARED = *ALIGNED, "arrival", "join"
 FUNCTIONS = "map", "flat_map", "model"
-STATELESS = *FUNCTIONS, "select", "twice", "unsaved"
+STATELESS = *FUNCTIONS, "select", "twice", "unsaved", "exact"
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
 SOURCE, BATCHES = "in", "batches"  # the names of the source, and of the numbered supplier
@@ -80,6 +81,7 @@ class Link:
     reads: Literal["", "rows", "as of", "keys"] = (
         ""  # a table; "keys": it drops events without a row
     )
+    projects: bool = False  # it has `fields=`, and each upgrade has others
 
     @property
     def properties(self) -> list[Property]:
@@ -125,6 +127,7 @@ class Job:
     compacts: bool = False  # their rows are large
     blooms: bool = False  # their keys go upstream as a Bloom filter, however few they are
     crowd: tuple[Narrow, ...] = ()
+    fields: int = 0  # a seed for the fields of its subscriptions; 0: they want all
 
     @property
     def tables(self) -> list[str]:

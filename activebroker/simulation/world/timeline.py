@@ -63,6 +63,7 @@ class Course:
         self.covered: Counter[Covered] = Counter()
         self.counts: Counter[str] = Counter()
         self.names_of_flows = Flows()
+        self._projections: dict[object, object] = {}  # the latest, by receiver and supplier
         self._digest = hashlib.blake2b(digest_size=16)
         self._machines: dict[str, dict[Key, tuple[Machine, str]]] = {}
         self._attached: dict[str, dict[int, None]] = {}  # sources of derivations under way
@@ -141,9 +142,16 @@ class Course:
         """A consumer receives events."""
         batch = deliver.batch
         self.counts["events seen"] += len(batch)
+        self.count_fields("consumers", deliver.inlet, batch)
         self._digest.update(batch.seqs.tobytes())
         if self.record:
             self.note("see", name, f"consumer {deliver.inlet}: {summary(batch)}")
+
+    def count_fields(self, kind: str, receiver: object, batch: Batch) -> None:
+        key, fields = (receiver, batch.supplier), batch.projection
+        self.counts[f"narrow batches at {kind}"] += fields is not None
+        self.counts[f"changes of fields at {kind}"] += self._projections.get(key, fields) != fields
+        self._projections[key] = fields
 
     def note(
         self, kind: str, place: str, what: str, other: str = "", move: int | None = None

@@ -148,6 +148,9 @@ class Workers:
                 self._world.violated("worker", f"{self._host.name} runs a stage that has no filter")
             if executor is None:
                 return []
+            for item in work.items if isinstance(work, fx.RunStage) else ():
+                if not isinstance(item, str):
+                    self._world.count_fields("filters", executor.spec.channel, item)
             try:
                 answers = executor.carry_out(work)
             except Hangs:
