@@ -27,6 +27,7 @@ from predicate_extract.analysis.mappers import Mapper, MapperAnalysis, MapperOut
 from predicate_extract.analysis.outputs import outputs_of
 from predicate_extract.analysis.source.function import Code, code_of
 from predicate_extract.analysis.source.trusted import Source, trusted_source
+from predicate_extract.analysis.transforms import Transforms
 from predicate_extract.analysis.values.content import Content, is_frozen
 from predicate_extract.analysis.values.instance import FilterInstance
 from predicate_extract.analysis.values.kinds import Symbol
@@ -173,6 +174,8 @@ def _of_mapper(mapper: Mapper, content: Content) -> Extraction:
         if content.typed and not (found.stateful or mapper.many or target):
             with suppress(Weaken, RecursionError, TooMuchWork), bounded(MAX_WORK):
                 found = replace(found, outputs=MapperOutputs(content, code_of(function)).outputs())
+        if not (mapper.many or target):
+            found = _with_transform(found, content, function)
     else:
         name = getattr(function, "__qualname__", type(function).__qualname__)
         weaken = Weaken("no-source", f"{name} is not a plain function", "give a def or a lambda")
@@ -185,8 +188,20 @@ def _of_mapper(mapper: Mapper, content: Content) -> Extraction:
 def _of_filter(instance: FilterInstance, content: Content) -> Extraction:
     """With what is known of its attributes."""
     found = Usage(content, instance).of_filter(_with_outputs(instance, content))
+    kinds = {reason.kind for reason in found.reasons}
+    if not (found.as_it_is or instance.keyed or "lookup" in kinds or instance.overridden_hooks()):
+        found = _with_transform(found, content, instance)
     assumed = frozenset(instance.assumed)
     return replace(found, assigned=instance.assigned, varying=instance.varying(), assumed=assumed)
+
+
+def _with_transform(
+    found: Extraction, content: Content, target: FilterInstance | FunctionType
+) -> Extraction:
+    with suppress(Weaken, RecursionError, TooMuchWork), bounded(MAX_WORK):
+        followed = code_of(target) if isinstance(target, FunctionType) else target
+        return replace(found, transform=Transforms(content, followed).transform(found.stateful))
+    return found
 
 
 def _with_outputs(instance: FilterInstance, content: Content) -> Extraction:

@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
+from decimal import Decimal
 
+from predicate_extract.algebra.functions import FUNCTIONS, METHODS, SET_METHODS
 from predicate_extract.algebra.predicate import TRUE, Predicate
 from predicate_extract.algebra.syntax import OR, written_name
-from predicate_extract.algebra.terms import Field, Term
+from predicate_extract.algebra.terms import Call, Const, Field, Term
+
+# The functions that an output may apply. Others give what only a condition can use, such as True
+# for a match, or look into objects.
+_CASES = ("lower", "upper", "title", "capitalize", "swapcase", "casefold", "encode", "decode")
+_WIDE = {"format": 1000, **dict.fromkeys(("int", "round", "floor", "ceil", "trunc"), 128)}
+_FUNCTIONS = {
+    *(METHODS.keys() - {"keys", "replace", "deep_get", *SET_METHODS}),
+    *(name for name, each in FUNCTIONS.items() if each.symbol or name.startswith("path_")),
+    *("abs", "min", "max", "float", "str", "len", "sum", "least", "greatest", "sqrt", "isnan"),
+    *("isinf", "isfinite", "rshift", "item", "slice", "concat", "list", *_WIDE),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,6 +30,7 @@ class Record:
 
     fields: tuple[tuple[str, Term | Record], ...]
     cls: type = dict
+    extends: bool = False  # it begins with all items of the input, a dict without a schema
 
     def terms(self) -> Iterator[Term]:
         for _, value in self.fields:
@@ -23,7 +38,8 @@ class Record:
 
     def __str__(self) -> str:
         texts = ((k, v if isinstance(v, Record) else v.within(OR)) for k, v in self.fields)
-        return "{" + ", ".join(f"{written_name(name)}: {text}" for name, text in texts) + "}"
+        items = ["**content"] * self.extends + [f"{written_name(k)}: {text}" for k, text in texts]
+        return f"{{{', '.join(items)}}}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,3 +71,35 @@ class ExactTransform:
     def fields(self) -> tuple[Field, ...]:
         """The fields that the expressions read."""
         return tuple(dict.fromkeys(each for term in self.terms() for each in term.fields()))
+
+
+def size_of(value: Term | Record, nbytes: int, rows: int) -> float:
+    """The most bytes, up to a small factor, of the values for so many `rows` that have `nbytes`.
+    Infinite for what an output may not compute."""
+
+    def size(part: Term | Record) -> float:
+        match part:
+            case Record(fields, _, extends):
+                return extends * nbytes + sum(rows * (8 + len(k)) + size(v) for k, v in fields)
+            case Field():
+                return nbytes
+            case Predicate():
+                return 8 * rows
+            case Const(int() as number):
+                return rows * (8 + number.bit_length() // 3)
+            case Const(it):
+                return rows * (8 + len(str(it)) + (isinstance(it, Decimal) and abs(it.adjusted())))
+            case Call("get" | "item", (Call("dict" | "tuple", items) as table, *rest)):
+                one = sum(map(size, items)) if table.fields() else max(map(size, items), default=0)
+                return one + sum(map(size, rest))
+            case Call("replace", (text, Const(), Const(str() as new))):
+                return size(text) * (1 + len(new))
+            case Call("pow", (base, Const(int() | float() as power))) if abs(power) <= 8:
+                return size(base) * 8
+            case Call(name, args) if name in _FUNCTIONS:
+                return (3 if name in _CASES else 1) * sum(map(size, args)) + rows * _WIDE.get(
+                    name, 8
+                )
+        return math.inf
+
+    return size(value)

@@ -43,7 +43,6 @@ _FUNCTIONS: dict[Any, str] = {
     math.floor: "floor",
     math.ceil: "ceil",
     math.trunc: "trunc",
-    math.fabs: "abs",
     **{getattr(posixpath, name): f"path_{name}" for name in PATHS},
 }
 # What these are of a list of the event.
@@ -73,6 +72,8 @@ class BuiltinCalls(Expressions):
                 return apply(_OF_LISTS[it], items)
             case _, (one,) if it in (int, float) and (number := number_of(one)) is not None:
                 return apply(it.__name__, number)
+            case _, (one,) if it is math.fabs:
+                return apply("float", apply("abs", one))
             case _, (left, right) if it is pow:
                 return arithmetic("pow", left, right)
             case _, (left, right) if it is divmod:

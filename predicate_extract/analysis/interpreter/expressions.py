@@ -160,12 +160,11 @@ class Expressions(Closures):
                     state,
                     lambda v: apply("concat", *v) if v else Const(""),
                 )
-            case ast.FormattedValue(inner, _, spec):
-                spec_text = spec.values[0] if isinstance(spec, ast.JoinedStr) else None
-                match spec_text:
-                    case None:
+            case ast.FormattedValue(inner, conversion, spec):
+                match spec.values if isinstance(spec, ast.JoinedStr) else []:
+                    case []:
                         return self.value(inner, frame, state)
-                    case ast.Constant(str() as text):
+                    case [ast.Constant(str() as text)] if conversion == -1:
                         return self._mapped(
                             [inner],
                             node,

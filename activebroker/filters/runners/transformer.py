@@ -1,0 +1,198 @@
+"""Runs an exact transform by its expressions, without any code of the user's."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from itertools import repeat
+from operator import setitem
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.core.limits import MAX_BATCH_BYTES
+from activebroker.events import JSON, Batch, EventType, concat
+from activebroker.events.batch import in_order, int_column
+from activebroker.events.columns.generated import tester
+from activebroker.events.columns.json_text import MOST_DEPTH, is_json
+from activebroker.events.columns.kinds import Kind
+from activebroker.events.columns.nested import Struct
+from activebroker.events.paths import present
+from activebroker.events.small_batch import SmallBatch
+from activebroker.filters.runners.results import RunResult
+from activebroker.filters.runners.watch import WATCH
+from activebroker.filters.shipping.expressions import kind_at, unpacked
+from activebroker.filters.shipping.signed_envelope import Envelope
+from predicate_extract import TRUE, Field, PredicateFormatError, Term
+from predicate_extract.algebra import projection
+from predicate_extract.algebra.transforms import Record, size_of
+from predicate_extract.backends.values import Values, as_list
+
+log = logging.getLogger(__name__)
+MOST_BYTES = 128 << 20  # by `size_of`, for a batch; beyond it the filter runs, with its limits
+_tester = lru_cache(maxsize=256)(tester)
+
+
+class Transformer:
+    def __init__(self, envelope: Envelope, output: EventType) -> None:
+        exact = unpacked(envelope.transform)
+        self._cases, self._envelope, self._output = exact.cases, envelope, output
+        self._kind = kind_at(output)
+        outputs = [case.output for case in exact.cases]
+        self._growth = [max(size_of(e, *unit) for e in outputs) for unit in ((1, 0), (0, 1))]
+        paths = [tuple(map(str, each.path)) for each in exact.fields()]
+        reads_all = () in paths or any(map(_extends, outputs))
+        self._paths = None if reads_all else projection.of(paths)
+
+    @classmethod
+    def of(cls, envelope: Envelope, output: EventType) -> Transformer | None:
+        with suppress(PredicateFormatError, ValueError):  # as of a later release: the code runs
+            return cls(envelope, output) if envelope.transform else None
+        return None
+
+    def run(
+        self, batch: Batch, result: RunResult, code: Callable[[Batch, RunResult], None]
+    ) -> None:
+        """Give to the filter's `code` only the rows that need it."""
+        made, unsure = self.apply(batch, WATCH.get().output)
+        if not unsure:
+            result.forward(*made)
+        # The rows of a flat_map above have one number, which does not tell their order.
+        elif not made or self._envelope.on_error == "stop" or (np.diff(batch.seqs) <= 0).any():
+            code(batch, result)
+        else:
+            code(batch.take(unsure), rest := RunResult())
+            made += rest.batches
+            result.failures += rest.failures
+            is_one = sum(each.nbytes for each in made) <= MAX_BATCH_BYTES
+            is_one &= all(each.type == self._output for each in made)
+            result.forward(*(_merged(made, [e.seqs for e in made]) if is_one else in_order(made)))
+
+    def apply(self, batch: Batch, most: float) -> tuple[list[Batch], Sequence[int]]:
+        """The output, of at `most` so many bytes; and the rows that are left to the filter."""
+        (for_byte, for_row), input = self._growth, self._envelope.input
+        is_known = input and batch.type.whole.fingerprint == input.fingerprint
+        is_small = for_byte * batch.nbytes + for_row * len(batch) <= MOST_BYTES
+        try:
+            if is_known and is_small and batch.type.has(self._paths):
+                made, unsure = self._apply(batch)
+                if not made or made[0].nbytes <= min(most, MAX_BATCH_BYTES):
+                    return made, unsure
+        except Exception:  # the filter's own run reports it, for its event
+            log.debug("filter %s runs as code", self._envelope.name, exc_info=True)
+        return [], range(len(batch))
+
+    def _apply(self, batch: Batch) -> tuple[list[Batch], list[int]]:
+        if batch.type.whole is JSON:
+            rows = JSON.codec.decode(batch.columns.columns[2:], len(batch))
+        elif isinstance(batch, SmallBatch):
+            names = "$seq", "$time", *batch.type.field_names
+            rows = [dict(zip(names, row, strict=True)) for row in zip(*batch.lists, strict=True)]
+        else:
+            rows = (batch := batch.project(self._paths)).columns
+        whole, made, places = Values(rows), [], []
+        tests = [None if case.when == TRUE else whole.of(case.when) for case in self._cases]
+        free = np.ones(
+            len(batch), np.bool_
+        )  # so that a row has one output, whoever wrote the cases
+        free[list(whole.unsure)] = False
+        for case, test in zip(self._cases, tests, strict=True):
+            at = (free if test is None else free & np.asarray(test, np.bool_)).nonzero()[0]
+            free[at] = False
+            while len(at):  # once more without the rows that turn out to be unsure
+                values = Values(_taken(rows, at))
+                if (part := self._batch(case.output, values, batch, at)) is not None:
+                    made.append(part)
+                    places.append(at)
+                    break
+                whole.unsure.update(at[lost := list(values.unsure)].tolist())
+                at = np.delete(at, lost)
+        return _merged(made, places), sorted(whole.unsure)
+
+    def _batch(self, record: Record, values: Values, batch: Batch, at: Any) -> Batch | None:
+        output = self._output
+        if isinstance(self._kind, Struct):
+            content = _fields(record, self._kind, values, batch.type)
+        else:
+            content = _json(record, values, MOST_DEPTH)
+        if values.unsure:
+            return None
+        if isinstance(batch, SmallBatch) and output.listed:
+            header = [_taken(list(each), at) for each in batch.lists[:2]]
+            return SmallBatch(batch.supplier, output, [*header, *map(as_list, content)])
+        arrays = [int_column(_taken(each, at)) for each in (batch.seqs, batch.times)]
+        arrays += _arrays(content, self._kind) if self._kind else JSON.codec.encode(content)
+        columns = pa.RecordBatch.from_arrays(arrays, schema=output.batch_schema)
+        return Batch(batch.supplier, output, columns, tombstones=batch.tombstones_at(at))
+
+
+def _fields(record: Record, kind: Any, values: Values, input: EventType) -> list[Any]:
+    given = dict(record.fields)
+    return [_field(given[name], its, values, input) for name, its in kind.record.fields.items()]
+
+
+def _field(value: Term | Record, kind: Kind, values: Values, input: EventType) -> Any:
+    """An array or a list whose values fit a kind, but for the unsure rows."""
+    inner = present(kind)
+    if isinstance(value, Record):
+        parts = _fields(value, inner, values, input)
+        return values.unsure or pa.StructArray.from_arrays(_arrays(parts, inner), fields=kind.arrow)
+    source = None if isinstance(values.rows, list) else kind_at(input, value)
+    if isinstance(value, Field) and source and source.field("").equals(inner.field(""), True):
+        made = values.column(value).array
+    elif isinstance(made := values.of(value), list) or not (
+        inner.is_arrow_type and made.type == kind.arrow
+    ):
+        if all(fit := list(map(_tester(kind), made := as_list(made)))):
+            return made
+        if inner.native is float:
+            return values.each(kind.fit, made)
+        values.doubt(np.logical_not(fit))
+        return made
+    if made.null_count and not kind.nullable:
+        values.doubt(made.is_null())
+    return made
+
+
+def _arrays(parts: list[Any], kind: Any) -> list[pa.Array]:
+    pairs = zip(parts, kind.record.fields.values(), strict=True)
+    return [its.encode(part) if isinstance(part, list) else part for part, its in pairs]
+
+
+def _json(value: Term | Record, values: Values, room: int) -> list[Any]:
+    """JSON values, but for the unsure rows."""
+    if isinstance(value, Record):
+        first = _json(Field(()), values, room) if value.extends else [{}] * len(values.rows)
+        made = list(map(dict.copy, first))
+        for name, each in value.fields:
+            deque(map(setitem, made, repeat(name), _json(each, values, room - 1)), 0)
+        return made
+    if isinstance(found := values.of(value), list):
+        if not is_json(found, room + 1):
+            values.doubt([not is_json(each, room) for each in found])
+    elif found.type == pa.float64():
+        values.doubt(pc.invert(pc.is_finite(found)).fill_null(False))
+    return as_list(found)
+
+
+def _extends(value: Term | Record) -> bool:
+    return isinstance(value, Record) and (
+        value.extends or any(_extends(v) for _, v in value.fields)
+    )
+
+
+def _taken(rows: Any, at: Any) -> Any:
+    if len(at) == len(rows):
+        return rows
+    return [rows[row] for row in at.tolist()] if isinstance(rows, list) else rows.take(at)
+
+
+def _merged(parts: list[Batch], places: list[Any]) -> list[Batch]:
+    if len(parts) < 2:
+        return parts
+    return [concat(parts).copy_of(np.argsort(np.concatenate(places), kind="stable"))]
