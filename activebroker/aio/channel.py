@@ -116,6 +116,7 @@ class Channel(Wrapper[blocking.Channel[T]]):
             segment_bytes: int = ...,
             keep_bytes: int | None = ...,
             keep_seconds: float | None = ...,
+            compression: bool = ...,
         ) -> Channel[T]: ...
         @overload
         async def map(

@@ -338,6 +338,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         segment_bytes: int = 64 << 20,
         keep_bytes: int | None = None,
         keep_seconds: float | None = None,
+        compression: bool = False,
     ) -> Channel[T]:
         """Store this channel's events in the directory `path` of the broker `at`.
 
@@ -350,6 +351,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         as those that are left have `keep_bytes`, and when all their events are older than
         `keep_seconds`. A log that exists is continued. It belongs to its directory: the channel
         lives until it is closed, and the log continues when a channel is logged there again.
+        With `compression`, new events are stored with zstd; all sizes are those on disk.
 
         Raises InvalidArgument, UnknownPlace, NameTaken, Closed, and PayloadRefused if the log
         cannot be opened.
@@ -364,7 +366,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         spec = FilterSpec.of(Everything)
         extraction = analyse(spec, self.type)
         envelope = pack(spec, self.type, extraction, key=membership.signing_key)
-        log = LogSpec(fspath(path), segment_bytes, keep_bytes, keep_seconds)
+        log = LogSpec(fspath(path), segment_bytes, keep_bytes, keep_seconds, bool(compression))
         name = name or fitted(f"{self.name}.log")
         known = membership.derive_channel(
             Derive(self.name, name, envelope, at, membership.node, None, log)

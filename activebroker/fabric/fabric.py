@@ -439,6 +439,7 @@ def connect(
     zone: str = "",
     limits: grants.Policy | str | PathLike[str] | None = None,
     http: Http | str | None = None,
+    compression: bool | None = None,
 ) -> Fabric:
     """Join a running fabric.
 
@@ -457,6 +458,10 @@ def connect(
     fixed port; and `advertise` the one that others dial, if a port is forwarded to that. With
     `listen=False` this process dials the others, which cannot dial it (a device behind a NAT).
 
+    By default, events are compressed between machines, unless the link proves fast enough without.
+    `compression=True` compresses on all connections of this process, also within its machine (a
+    tunnel looks like that); False does on none. Peers that have the default do likewise.
+
     With `reconnect`, this process joins the fabric again when it has lost it (because its broker
     restarts, the network is cut, or the machine sleeps). Until then publishing and iterating wait.
     Suppliers, subscriptions and derived channels continue; filters start with a new state, unless
@@ -467,6 +472,13 @@ def connect(
     release with another protocol.
     """
     host = JoinedHost(
-        address, key, name=name, listen=listen, advertise=advertise, zone=zone, limits=limits
+        address,
+        key,
+        name=name,
+        listen=listen,
+        advertise=advertise,
+        zone=zone,
+        limits=limits,
+        compression=compression,
     )
     return Fabric(host=host, lease=lease, reconnect=reconnect, http=http)

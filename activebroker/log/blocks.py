@@ -100,8 +100,10 @@ class BlockWriter:
         self._last: Frame | None = None  # the block's last record with events
         self._begin(at, position)
 
-    def add(self, record: Record, frame: Frame) -> None:
-        """A record was appended, as this frame."""
+    def add(self, record: Record, frame: Frame, saved: int = 0) -> None:
+        """A record was appended, as this frame. The bytes that compression has `saved` count, since
+        a block's batches stay in memory until it ends."""
+        self._saved += saved
         self._records += 1
         self._moved[record.supplier] = record.upto
         if record.batch is None or not frame.events:
@@ -112,7 +114,8 @@ class BlockWriter:
         self._moved.clear()
         self._batches.setdefault(frame.type_at, []).append(record.batch)
         self._last = frame
-        if frame.at + frame.size - self._at >= BLOCK_BYTES or self._records >= BLOCK_RECORDS:
+        size = frame.at + frame.size - self._at + self._saved
+        if size >= BLOCK_BYTES or self._records >= BLOCK_RECORDS:
             self.finish()
 
     def finish(self) -> None:
@@ -159,7 +162,7 @@ class BlockWriter:
 
     def _begin(self, at: int, position: int) -> None:
         self._at, self._position = at, position
-        self._records = 0
+        self._records = self._saved = 0
         self._last = None
         self._offsets: Offsets = {}  # up to that one
         self._moved: Offsets = {}  # after it

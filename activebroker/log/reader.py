@@ -248,7 +248,10 @@ class Reader:
                 if frame.kind != TYPE:
                     entries.append(self._entry(frame, payload))
                 length = frame.length
-                self._at, self._position, size = frame.at + length, end, size + length
+                if self._segment.header.compressed and frame.kind == EVENTS:
+                    batch = entries[-1].record.batch
+                    length = max(length, batch.nbytes if batch else 0)  # what it takes in memory
+                self._at, self._position, size = frame.end, end, size + length
                 if entries and size + length > most_bytes:  # with another one like it
                     break
         except (LogDamaged, ProtocolError):
@@ -263,7 +266,8 @@ class Reader:
             batch = self._segment.batch(frame, payload, self._types)
             if had := self._position - frame.position:
                 batch = batch.slice(had, frame.events - had)
-            record = Record(frame.supplier, frame.upto, batch, buffers=None if had else [payload])
+            buffers = None if had or self._segment.header.compressed else [payload]
+            record = Record(frame.supplier, frame.upto, batch, buffers=buffers)
         return Entry(self._position, record)
 
     def _end(self, committed: Committed) -> int:

@@ -15,15 +15,18 @@ import msgspec
 from xxhash import xxh3_64_intdigest as checksum
 
 from activebroker.core import decoding
+from activebroker.core.compression import decompress, unshuffle
 from activebroker.core.decoding import UNDECODABLE
-from activebroker.core.errors import LogDamaged, ProtocolError
+from activebroker.core.errors import Cause, LogDamaged, LogUnavailable, ProtocolError
+from activebroker.core.limits import MAX_FRAME_BYTES
 from activebroker.events import Batch, EventType, TypeDescription, TypeRegistry, load
 from activebroker.log.disk import reading, sync_directory, sync_file, write
 from activebroker.log.frames import MAGIC, MOST_HEADER, TYPE, Frame, parse
 from activebroker.log.records import Offsets
 
-_PREFIX = struct.Struct("<8sQQ")  # magic, size of the header, its checksum
-_MAGIC = b"ABLOG\x00\x00\x01"  # the last byte is the version of the format
+_PREFIX = struct.Struct("<7sBQQ")  # magic, version, size of the header, its checksum
+_MAGIC = b"ABLOG\x00\x00"  # the version of the format follows
+_VERSIONS = 1, 2  # plain, compressed; the header's checksum is seeded with the version less 1
 _PIECE = 1 << 20  # bytes that are read at once
 _NEAR = 1 << 18  # bytes that are read through instead of a binary search
 _HEADER_BYTES = 512  # enough for a frame's header, unless its supplier has a very long name
@@ -31,7 +34,7 @@ _NAME = "{:012}.log"
 UNFINISHED = ".new"  # the suffix of one that is being made
 
 
-class Header(msgspec.Struct, frozen=True):
+class Header(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a segment begins with: the state of the log at its first byte."""
 
     number: int  # of the segment, by one higher than that of the one before
@@ -42,6 +45,7 @@ class Header(msgspec.Struct, frozen=True):
     salt: int  # with which the checksums of the segment's frames begin
     versions: tuple[TypeDescription, ...]  # of the log's type, as they have come
     offsets: Offsets  # of all suppliers
+    compressed: bool = False  # the payloads of its events
 
 
 _header = decoding.decoder(Header)
@@ -79,12 +83,18 @@ class Segment:
         prefix = self.read(0, _PREFIX.size)
         if len(prefix) < _PREFIX.size:
             raise self.damage(0, f"it ends after {len(prefix)} bytes")
-        magic, size, check = _PREFIX.unpack(prefix)
+        magic, version, size, check = _PREFIX.unpack(prefix)
         if magic != _MAGIC:
             raise self.damage(0, f"it begins with {magic!r}, not with {_MAGIC!r}")
         end = _PREFIX.size + size
         data = self.read(_PREFIX.size, size) if end <= self.size else b""
-        if len(data) < size or checksum(data) != check:
+        written_as = next((each for each in _VERSIONS if checksum(data, each - 1) == check), None)
+        if version > _VERSIONS[-1] and written_as is None:
+            text = f"{self.path} has format {version}, of a later release. Upgrade activebroker."
+            raise LogUnavailable(text, cause=Cause.NEWER_FORMAT, path=str(self.path))
+        if written_as not in (None, version):
+            raise self.damage(0, f"it states format {version}, and has format {written_as}")
+        if len(data) < size or written_as is None:
             raise self.damage(_PREFIX.size, "its header's checksum is wrong")
         try:
             return _header.decode(data), end + -end % 8
@@ -152,6 +162,8 @@ class Segment:
     def batch(self, frame: Frame, payload: memoryview, types: TypeRegistry) -> Batch:
         """The events of a frame, checked like a batch from another process."""
         try:
+            if self.header.compressed:
+                payload = unshuffle(decompress(payload, MAX_FRAME_BYTES))
             batch = load(self.type(frame.type_at, frame.at, types), frame.supplier, [payload])
         except ProtocolError as error:
             raise self.damage(frame.at, str(error)) from error
@@ -236,7 +248,8 @@ def read_header(directory: Path, number: int) -> Header:
 def create(directory: Path, header: Header) -> int:
     """Make a segment without frames, durable when this returns; the byte where they will begin."""
     data = msgspec.msgpack.encode(header)
-    front = _PREFIX.pack(_MAGIC, len(data), checksum(data))
+    version = _VERSIONS[header.compressed]
+    front = _PREFIX.pack(_MAGIC, version, len(data), checksum(data, version - 1))
     path = path_of(directory, header.number)
     unfinished = path.with_suffix(UNFINISHED)
     with unfinished.open("wb", buffering=0) as file:

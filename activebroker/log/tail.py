@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 from xxhash import xxh3_64_intdigest as checksum
 
+from activebroker.core.compression import compress, shuffle
 from activebroker.events import describe, dump
 from activebroker.events.small_batch import in_columns
 from activebroker.log import frames
@@ -51,8 +52,11 @@ class Tail:
             (buffer,) = record.buffers if record.buffers and stored is batch else dump(stored)
             payload = memoryview(buffer).cast("B")
             self.latest = max(self.latest, int(batch.times.max()))
+        plain = len(payload)
+        if plain and self.header.compressed:
+            payload = memoryview(compress(shuffle(payload)))
         frame = self._put(kind, payload, record.supplier, record.upto, record.events, type_at)
-        self._blocks.add(record, frame)
+        self._blocks.add(record, frame, plain - len(payload))
         self.position += record.events
         if self._pending_bytes >= _WRITE_BYTES:
             self._write_early()

@@ -48,6 +48,7 @@ class Log:
         keep_bytes: int | None,
         keep_seconds: float | None,
         clock: Callable[[], int],
+        compression: bool = False,
     ) -> None:
         self.path = path
         self.type = type
@@ -55,6 +56,7 @@ class Log:
         self._keep_bytes = keep_bytes
         self._keep_ns = None if keep_seconds is None else round(keep_seconds * 1e9)
         self._clock = clock
+        self._compression = compression
         self._registry = TypeRegistry()
         self._versions = [describe(type)]  # of the type
         self._admitted: set[str] = set()  # the fingerprints of types that were checked
@@ -74,16 +76,20 @@ class Log:
         keep_bytes: int | None = None,
         keep_seconds: float | None = None,
         clock: Callable[[], int] = time.time_ns,
+        compression: bool = False,
     ) -> Log:
         """Open the log in a directory, or begin one there.
 
-        A new segment begins where one has `segment_bytes`. For the other two see `retain`.
+        A new segment begins where one has `segment_bytes`. For `keep_bytes` and `keep_seconds` see
+        `retain`. With `compression`, new records are stored with zstd.
 
         Raises LogInUse where another has it open to write, ChannelTypeConflict unless `type` is a
         version of the log's event type, LogDamaged where its end is not as it was committed, and
         LogUnavailable where the directory cannot be written.
         """
-        log = cls(Path(path).absolute(), type, segment_bytes, keep_bytes, keep_seconds, clock)
+        log = cls(
+            Path(path).absolute(), type, segment_bytes, keep_bytes, keep_seconds, clock, compression
+        )
         try:
             with log._or_broken("opened"):
                 log._open()
@@ -151,7 +157,9 @@ class Log:
         positions = []
         with self._or_broken("written"):
             for record in records:
-                if self._tail.size >= self._segment_bytes and self._tail.size > self._tail.begin:
+                tail = self._tail
+                differs = tail.header.compressed != self._compression
+                if (tail.size >= self._segment_bytes or differs) and tail.size > tail.begin:
                     self._begin_segment()
                 positions.append(self._tail.position)
                 self._tail.append(record)
@@ -296,6 +304,7 @@ class Log:
             salt=secrets.randbits(64),
             versions=tuple(self._versions),
             offsets=self._offsets,
+            compressed=self._compression,
         )
         begin = create(self.path, header)
         return End(header, begin, begin, position)

@@ -17,6 +17,7 @@ from activebroker.protocol.status import (
     LinkStatus,
     NodeStatus,
     StageStatus,
+    Traffic,
 )
 
 
@@ -50,7 +51,10 @@ def counters(
         blocks=BlockStatus(
             sum(plane.blocks.here.values()), plane.blocks.sent, plane.blocks.received
         ),
-        links={peer: LinkStatus(link.unacknowledged) for peer, link in peers.links.items()},
+        links={
+            peer: LinkStatus(link.unacknowledged, replace(peers.traffic.get(peer, Traffic())))
+            for peer, link in peers.links.items()
+        },
     )
 
 

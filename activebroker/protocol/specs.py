@@ -97,6 +97,7 @@ class LogSpec(msgspec.Struct, frozen=True):
     segment_bytes: int
     keep_bytes: int | None = None
     keep_seconds: float | None = None
+    compression: bool = False
 
 
 class ConnectorSpec(msgspec.Struct, frozen=True):

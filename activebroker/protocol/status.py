@@ -76,8 +76,16 @@ class PartStatus(msgspec.Struct, frozen=True):
     held_bytes: int
 
 
+class Traffic(msgspec.Struct):
+    """Bytes of all frames for a peer by TCP, before and after compression."""
+
+    plain_bytes: int = 0
+    sent_bytes: int = 0
+
+
 class LinkStatus(msgspec.Struct, frozen=True):
     unacknowledged: int
+    traffic: Traffic = msgspec.field(default_factory=Traffic)
 
 
 class BlockStatus(msgspec.Struct, frozen=True):

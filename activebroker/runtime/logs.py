@@ -50,6 +50,7 @@ class _Disk:
                 segment_bytes=spec.segment_bytes,
                 keep_bytes=spec.keep_bytes,
                 keep_seconds=spec.keep_seconds,
+                compression=spec.compression,
             )
         )
         return self._log.offsets

@@ -139,7 +139,7 @@ class Runtime:
             if directory == REGISTRAR
             else Node(member, directory or member.name, *how, stored)
         )
-        self._succession = succession
+        self._succession, self._node.peers.traffic = succession, transport.traffic
         self._departs_for = ""  # the reason, if it is asked to depart
         if directory is not None:
             # Until it tells the members, the directory is the only one known.

@@ -97,6 +97,13 @@ def reach(address: str, patience: float) -> str:
         time.sleep(AGAIN)
 
 
+def is_local(host: str) -> bool:
+    """Whether a host is this machine, as far as that is known without a look-up."""
+    if (ip := ip_of(host.removeprefix("::ffff:"))) is None:
+        return host in ("localhost", socket.gethostname().lower())
+    return ip.is_loopback or source_for(str(ip)) == str(ip)
+
+
 def source_for(ip: str) -> str | None:
     """The IP address from which this machine sends to `ip`; None if it has no route there.
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 
+from activebroker.protocol.status import Traffic
+
 Outgoing = tuple[bytes, Sequence[Any]]  # a frame's head, and its buffers
 Arrival = tuple[str, bytes | memoryview, Sequence[Any]]  # the same, after the peer it came from
 
@@ -19,6 +21,7 @@ class Transport(Protocol):
     """
 
     address: str | None  # where peers can dial this node
+    traffic: dict[str, Traffic]  # by peer
 
     def receive(self, timeout: float | None) -> list[Arrival]:
         """Wait until frames arrive, `wake` is called, or `timeout` seconds have passed."""

@@ -12,8 +12,9 @@ from __future__ import annotations
 import ipaddress
 import logging
 import socket
+import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -22,11 +23,14 @@ import zmq
 
 from activebroker.core import decoding
 from activebroker.core.decoding import UNDECODABLE
-from activebroker.core.errors import Cause, Unreachable, flatten
+from activebroker.core.errors import Cause, InvalidOption, ProtocolError, Unreachable, flatten
 from activebroker.core.names import LONGEST_NODE_NAME, member_of
-from activebroker.transport.addresses import address_of, ip_of, parts_of, resolve
+from activebroker.protocol.status import Traffic
+from activebroker.transport.addresses import address_of, host_of, ip_of, is_local, parts_of, resolve
 from activebroker.transport.base import Arrival, Outgoing
+from activebroker.transport.codec import FIRST_SLOT, Codec
 from activebroker.transport.complaints import Complaints
+from activebroker.transport.contexts import context_of
 from activebroker.transport.curve import MESSAGE_BYTES, client_socket
 from activebroker.transport.dialler import NAME_PLEASE, Dialler
 from activebroker.transport.gate import Gate
@@ -57,6 +61,7 @@ SOCKETS = 16_384  # peers that can be dialled
 KNOCK_BYTES = 1 << 10  # taken from a member whose token has ended, to tell it so
 BURST = 256  # frames taken from a socket before the others get their turn
 COPY_BELOW = 256 << 10  # bytes; smaller buffers are cheaper copied than shared and freed later
+TURN_BYTES = 32 << 20  # compressed between two calls of `receive`; more would delay heartbeats
 
 
 class ZeroMQTransport:
@@ -64,6 +69,7 @@ class ZeroMQTransport:
     dial `advertise`, by default the same; its port `*` is the one at which this listens.
 
     `key` is the fabric's key, 40 characters of Z85, from `generate_key`; or a token.
+    For `compression` see `connect`.
     """
 
     def __init__(
@@ -73,7 +79,14 @@ class ZeroMQTransport:
         listen: str | None,
         hello: Hello | None = None,
         advertise: str | None = None,
+        compression: bool | None = None,
     ) -> None:
+        if not isinstance(compression, bool | None):
+            text = f"compression is True, False, or None for automatic; got {compression!r}."
+            raise InvalidOption(text, option="compression")
+        self.traffic: dict[str, Traffic] = {}
+        self._compression, self._turn_bytes = compression, 0
+        self._codecs: dict[str, Codec] = {}
         self.address: str | None = None
         self.bound = ""  # where it listens, with the port that it got
         self.hello = hello
@@ -88,6 +101,7 @@ class ZeroMQTransport:
         self._dialler = Dialler(self._watch, self._dealer, self._send_named)
         self._dialled_by: dict[str, int] = {}  # who came through the router, by which descriptor
         self._routing_ids: dict[str, bytes] = {}  # of the same peers
+        self._hosts: dict[str, str] = {}  # from which they have come
         self._cutter = Cutter()
         self._joiners: defaultdict[str, Joiner] = defaultdict(Joiner)
         self._heard: set[str] = set()
@@ -111,6 +125,7 @@ class ZeroMQTransport:
 
     def receive(self, timeout: float | None) -> list[Arrival]:
         arrivals: list[Arrival] = []
+        self._turn_bytes = 0
         for ready in self._watch.wait(self._unix.rest(timeout)):
             if isinstance(ready, int):
                 if not self._doors.ready(ready):
@@ -125,20 +140,20 @@ class ZeroMQTransport:
     def transmit(self, peer: str, address: str | None, frames: Sequence[Outgoing]) -> None:
         if self._unix.transmit(peer, frames):
             return
-        messages = (
-            each for head, buffers in frames for each in self._cutter.messages([head, *buffers])
-        )
         line = self._dialler.lines.get(peer)
         if line is not None and address not in (None, line.address):
             # The line leads to an earlier process of this name. If the node has only answered
             # that, and had no link with it, nothing else ends the line.
             self._dialler.hang_up(peer)
+            self._codecs.pop(peer, None)
             line = None
         # A peer that cannot be dialled, as behind a NAT, is reached by its own connection.
         if line is not None and not (line.is_late and peer in self._dialled_by):
-            self._dialler.send(line, messages)
+            codec = self._codecs.get(peer) or self._new_codec(peer, host_of(line.address))
+            self._dialler.send(line, self._messages(codec, frames))
         elif self._router is not None and peer in self._dialled_by:
-            for message in messages:
+            codec = self._codecs.get(peer) or self._new_codec(peer, self._hosts[peer])
+            for message in self._messages(codec, frames):
                 if not self._send(self._router, [self._routing_ids[peer], *message]):
                     del self._dialled_by[peer], self._routing_ids[peer]
                     return
@@ -153,6 +168,8 @@ class ZeroMQTransport:
         if self._gate is None or not self._gate.hung_up:
             return self._unix.hung_up()
         by_tcp, self._gate.hung_up = self._gate.hung_up, set()
+        for peer in by_tcp:
+            self._codecs.pop(peer, None)
         return [*self._unix.hung_up(), *by_tcp]
 
     def ended(self) -> Iterable[str]:
@@ -167,7 +184,8 @@ class ZeroMQTransport:
     def forget(self, peer: str) -> None:
         self._unix.forget(peer)
         self._joiners.pop(peer, None)
-        self._routing_ids.pop(peer, None)
+        for known in (self._routing_ids, self._hosts, self._codecs, self.traffic):
+            known.pop(peer, None)
         descriptor = self._dialled_by.pop(peer, -1)
         if self._gate is not None and descriptor >= 0:
             self._gate.cut(descriptor)
@@ -217,7 +235,8 @@ class ZeroMQTransport:
         self._gate.port = parts_of(self.bound)[1]
         host, port = parts_of(advertise or self.bound)
         self.address = address_of(host, port or self._gate.port)
-        if not self.identities.is_invited and (path := own_socket(self._key, self.address)):
+        needs_tcp = self.identities.is_invited or self._compression
+        if not needs_tcp and (path := own_socket(self._key, self.address)):
             self._unix.listen(path)
 
     def _cut(self, descriptor: int) -> None:
@@ -228,8 +247,8 @@ class ZeroMQTransport:
         """Whether frames can be sent now, or will be when the peer answers."""
         if self.identities.key_of(peer) is None:
             return False
-        is_invited = self.identities.is_invited or member_of(peer)
-        path = None if is_invited else peer_socket(self._key, address)
+        needs_tcp = self.identities.is_invited or member_of(peer) or self._compression
+        path = None if needs_tcp else peer_socket(self._key, address)
         if path is not None and self._unix.dial(peer, path):
             return True
         return self._dialler.dial(peer, address)
@@ -241,6 +260,26 @@ class ZeroMQTransport:
         dealer.routing_id = own.routing_id(server)
         dealer.set_hwm(0)
         return dealer
+
+    def _new_codec(self, peer: str, host: str) -> Codec:
+        traffic = self.traffic.setdefault(peer, Traffic())
+        codec = self._codecs[peer] = Codec(self._compression, not is_local(host), traffic)
+        return codec
+
+    def _messages(self, codec: Codec, frames: Sequence[Outgoing]) -> Iterator[Sequence[Any]]:
+        compresses, traffic = codec.compresses(time.monotonic()), codec.traffic
+        for head, buffers in frames:
+            may = compresses and len(buffers) <= 1
+            context = context_of(head, self._name.decode()) if may else None
+            for message in self._cutter.messages([head, *buffers]):
+                traffic.plain_bytes += (size := sum(map(len, message)))
+                if context is None or self._turn_bytes > TURN_BYTES:
+                    traffic.sent_bytes += size
+                    yield message
+                else:
+                    self._turn_bytes += size
+                    traffic.sent_bytes += len(packed := codec.pack(context, message))
+                    yield [packed]
 
     def _send_named(self, dealer: zmq.Socket[bytes], parts: Sequence[Any]) -> bool:
         return self._send(
@@ -277,8 +316,9 @@ class ZeroMQTransport:
                 self._dialler.answered(peer, parts[1].bytes.decode(errors="replace"))
                 continue
             try:
-                self._taken(peer, parts, arrivals)
-            except (Malformed, MemoryError) as error:
+                if (message := self._unpacked(source, peer, parts)) is not None:
+                    self._taken(peer, message, arrivals)
+            except (Malformed, ProtocolError, MemoryError) as error:
                 self._complaints.say(peer, f"Dropped the connection to {peer!r}: it sent {error}")
                 self.forget(peer)
 
@@ -286,7 +326,8 @@ class ZeroMQTransport:
         """The peer whose frame has come to the router; its id is taken from the parts. None for a
         question, which is answered, and for a sender whose name is not of its key."""
         assert self._gate is not None
-        descriptor, key = int(parts[-1].get(zmq.SRCFD)), _key_in(parts[-1])
+        last = parts[-1]
+        descriptor, key = int(last.get(zmq.SRCFD)), _key_in(last)
         identity = parts.pop(0).bytes
         name = parts.pop(0).bytes if parts and identity[:1] == UNNAMED else name_in(identity)
         peer, is_fabric = name.decode(errors="replace"), key == self.identities.fabric
@@ -306,19 +347,43 @@ class ZeroMQTransport:
             return None
         if has_ended and (len(parts) != 1 or len(parts[0]) > KNOCK_BYTES):
             return None
+        if self._dialled_by.get(peer) != descriptor:
+            self._hosts[peer] = _host_in(last)
         self._dialled_by[peer], self._routing_ids[peer] = descriptor, identity
         self._gate.carries(descriptor, peer)
         return peer
 
-    def _taken(self, peer: str, parts: list[zmq.Frame], arrivals: list[Arrival]) -> None:
+    def _unpacked(
+        self, source: zmq.Socket[bytes], peer: str, parts: list[zmq.Frame]
+    ) -> list[Any] | None:
+        """A message as it was before compression; None if it is dropped. Raises ProtocolError."""
+        if not parts:
+            return []
+        first = parts[0].bytes
+        if len(parts) > 1 or not first or first[0] < FIRST_SLOT:
+            return [first, *(part.buffer for part in parts[1:])]
+        codec = self._codecs.get(peer) or self._new_codec(peer, _host_in(parts[0]))
+        message, reply = codec.unpack(first)
+        if reply and source is self._router:
+            self._send(source, [self._routing_ids[peer], reply])
+        elif reply:
+            self._dialler.send(self._dialler.lines[peer], [[reply]])
+        if self.identities.has_ended(peer):
+            is_knock = message and len(message) == 1 and len(message[0]) <= KNOCK_BYTES
+            return message if is_knock else None
+        if reply:  # a backlog of dropped messages may take longer than a peer may be silent
+            self._heard.add(peer)
+        return message
+
+    def _taken(self, peer: str, parts: list[Any], arrivals: list[Arrival]) -> None:
         """Take a message: a frame, or a piece of one. Raises Malformed."""
-        if not parts or (len(parts) == 1 and parts[0].bytes == MARK):
+        if not parts or (len(parts) == 1 and parts[0] == MARK):
             raise Malformed("a message without parts")
-        if parts[0].bytes != MARK:
-            arrivals.append((peer, parts[0].bytes, [part.buffer for part in parts[1:]]))
+        if parts[0] != MARK:
+            arrivals.append((peer, parts[0], parts[1:]))
             return
         self._heard.add(peer)
-        _, place, *piece = [part.buffer for part in parts]
+        _, place, *piece = parts
         if (frame := self._joiners[peer].take(place, piece)) is not None:
             if not frame:
                 raise Malformed("a frame without parts")
@@ -363,6 +428,13 @@ class ZeroMQTransport:
 def _key_in(part: zmq.Frame) -> bytes:
     """The public key of the connection by which a message has come, as the gate has stamped it."""
     return str(part.get("User-Id")).encode()
+
+
+def _host_in(part: zmq.Frame) -> str:
+    try:
+        return str(part.get("Peer-Address"))
+    except zmq.ZMQError:  # the connection ended as it began
+        return ""
 
 
 def _bindable(listen: str) -> str:

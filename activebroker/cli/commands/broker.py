@@ -106,6 +106,14 @@ def broker(
             "container, behind a NAT or a load balancer. Port * is the port of --listen.",
         ),
     ] = None,
+    compression: Annotated[
+        bool | None,
+        typer.Option(
+            "--compression/--no-compression",
+            help="Compress events on all connections, or on none. By default: between machines, "
+            "unless the link proves fast enough without.",
+        ),
+    ] = None,
     replace: Annotated[
         bool,
         typer.Option(
@@ -259,6 +267,7 @@ def broker(
             replace,
             data=data,
             advertise=advertise,
+            compression=compression,
             budget=budget,
             zone=zone,
             routing=routing,
@@ -276,6 +285,8 @@ def broker(
                 port.watches(lambda: broker.node)
                 listens = advertise is None  # else only the broker's own port may be reachable
                 join_as = partial(connect, address, key, name=port_of(name), listen=listens)
+                if compression is False:  # True would only add the hop to its own broker
+                    join_as = partial(join_as, compression=False)
                 port.joins(partial(join_as, zone=zone, limits=context.meta.get("limits")), listens)
             gc.freeze()  # a full collection among the objects of modules is a pause of 0.1 s
             gc.set_threshold(GARBAGE)

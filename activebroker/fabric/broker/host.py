@@ -184,6 +184,7 @@ class JoinedHost:
         advertise: str | None = None,
         zone: str = "",
         limits: Policy | str | PathLike[str] | None = None,
+        compression: bool | None = None,
     ) -> None:
         host_of(first_of(address))  # raises for what is no address
         listen = bool(listen) if listen in (0, 1) else listen
@@ -200,7 +201,7 @@ class JoinedHost:
         if (token := token_in(self.key)) is not None:
             self._name = owned_by(token.member, self._name)
             check_text(self._name, "this process's name, with its member's", LONGEST_NODE_NAME)
-        self._listen, self._advertise = listen, advertise
+        self._listen, self._advertise, self._compression = listen, advertise, compression
         self._zone = check_zone(zone)
         self._limits = check_limits(limits)
         self.signing_key = signing_key(self.key)
@@ -218,6 +219,7 @@ class JoinedHost:
             ",".join(dict.fromkeys(known)),
             self._listen,
             advertise=self._advertise,
+            compression=self._compression,
             is_broker=False,
             zone=self._zone,
             on_failures=on_failures,

@@ -86,6 +86,7 @@ def serve(
     data: DataDirectory | None = None,
     head: Head | None = None,
     limits: Policy | str | PathLike[str] | None = None,
+    compression: bool | None = None,
 ) -> Runtime:
     """Start a broker in this process, and return its runtime.
 
@@ -109,7 +110,7 @@ def serve(
     the broker is, for routing. Brokers that name each other as `helpers` share the work of their
     filters. `data` and `head`: see `Runtime`, and `broker/quorum.py` for who founds a fabric then.
     `limits` is what it grants filters: a `Policy`, or the path of a TOML file with a table
-    `[limits]`; see docs/operate/resources.md.
+    `[limits]`; see docs/operate/resources.md. `compression`: see `connect`.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
@@ -137,8 +138,11 @@ def serve(
             helpers=() if guest else helpers,
             data=data,
             limits=limits,
+            compression=compression,
         )
-    transport = ZeroMQTransport(name, key, listen, advertise=advertise or advertised(listen))
+    transport = ZeroMQTransport(
+        name, key, listen, None, advertise or advertised(listen), compression
+    )
     assert transport.address is not None
     member = Member(
         name,
@@ -194,6 +198,7 @@ def join_fabric(
     data: DataDirectory | None = None,
     fabric: str = "",
     limits: Policy | str | PathLike[str] | None = None,
+    compression: bool | None = None,
 ) -> Runtime:
     """Start a node and join the fabric of the broker at `address`. `listen`: see `connect`;
     `advertise`, `replace`, `again`, `helpers`, `data`, `limits`: see `serve`. With the id of a
@@ -213,7 +218,7 @@ def join_fabric(
         )
     if listen:
         advertise = advertise or advertised(listen, hello.directory_address)
-    transport = ZeroMQTransport(name, key, listen or None, own, advertise)
+    transport = ZeroMQTransport(name, key, listen or None, own, advertise, compression)
     member = Member(
         name,
         transport.address,

@@ -9,6 +9,7 @@ from activebroker.protocol.flows import FlowOpened
 from activebroker.protocol.frame import PROTOCOL_VERSION, Buffers, Frame, encode
 from activebroker.protocol.messages import GRACE, Body, Expelled, Heard
 from activebroker.protocol.specs import Member
+from activebroker.protocol.status import Traffic
 
 GONE_KEPT = 4096
 
@@ -20,6 +21,7 @@ class Peers:
         self.me = me
         self.members: dict[str, Member] = {me.name: me}
         self.links: dict[str, Link] = {}
+        self.traffic: dict[str, Traffic] = {}  # the transport counts it, for the status
         self._gone: dict[tuple[str, int], None] = {}  # the last incarnations that were lost
         self._to_greet: dict[str, None] = {}  # peers that have hung up since the last tick
 

@@ -11,7 +11,7 @@ from stored_events_for_tests import LOGS, content, plain, steps
 import activebroker as ab
 
 
-@pytest.fixture(params=[f"version_1/{name}" for name in LOGS])
+@pytest.fixture(params=[f"version_{version}/{name}" for version in (1, 2) for name in LOGS])
 def folder(request, tmp_path):
     stored = Path(__file__).with_name("logs") / request.param
     return shutil.copytree(stored, tmp_path / stored.name)

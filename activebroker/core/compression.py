@@ -1,0 +1,88 @@
+"""zstd frames of a declared size, and an order of bytes in which columns compress well.
+
+Logs store both: a change here needs a new version of their format.
+"""
+
+from __future__ import annotations
+
+import sys
+
+import numpy as np
+
+from activebroker.core.errors import ProtocolError
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+WINDOW_LOG = 17
+_MAGIC = b"\x28\xb5\x2f\xfd"  # begins every zstd frame, and so is left out
+_WRITING: dict[int, int] = {zstd.CompressionParameter.window_log: WINDOW_LOG}
+_READING: dict[int, int] = {zstd.DecompressionParameter.window_log_max: WINDOW_LOG}
+_RUN = 128  # bytes that are of one kind
+_TEXT, _NUMBERS, _RISING = range(3)
+_SHUFFLED_FROM = 1024  # bytes
+
+
+def compress(data: bytes, history: bytes = b"") -> bytes:
+    """`history` is what the reader has, too: nothing, or at least 8 bytes."""
+    prefix = zstd.ZstdDict(history, is_raw=True).as_prefix if history else None
+    return zstd.compress(data, options=_WRITING, zstd_dict=prefix)[len(_MAGIC) :]
+
+
+def decompress(data: bytes | memoryview, most: int, history: bytes = b"") -> bytes:
+    """Raises ProtocolError unless the data has the size that it declares, of `most` bytes at most.
+    No more than that is ever decompressed."""
+    prefix = zstd.ZstdDict(history, is_raw=True).as_prefix if history else None
+    frame = _MAGIC + data
+    try:
+        size = zstd.get_frame_info(frame).decompressed_size
+        if size is None or size > most:
+            raise ProtocolError(f"compressed data that declares {size} bytes; the limit is {most}")
+        reader = zstd.ZstdDecompressor(prefix, _READING)
+        plain = reader.decompress(frame, size)
+    except zstd.ZstdError as error:
+        raise ProtocolError(f"malformed compressed data: {error}") from error
+    if len(plain) != size or not reader.eof or reader.unused_data:
+        raise ProtocolError(f"compressed data that has not the {size} bytes that it declares")
+    return plain
+
+
+def shuffle(data: bytes | memoryview) -> bytes:
+    """Sort runs of bytes by kind, which needs no schema. Text stays as it is. Of 64-bit numbers all
+    first bytes come first, and so on. Rising ones (sequence numbers, times, pairs of string
+    offsets) are replaced by their differences."""
+    if len(data) < _SHUFFLED_FROM:
+        return bytes(data)
+    runs = np.frombuffer(data, np.uint8, len(data) // _RUN * _RUN).reshape(-1, _RUN)
+    words = runs.view("<u8")
+    kinds = (runs.min(axis=1) == 0).astype(np.uint8)  # text has no zeros
+    kinds[(words[:, 1:] >= words[:, :-1]).all(axis=1)] = _RISING
+    rising = words[kinds == _RISING].ravel()
+    rising[1:] -= rising[:-1]
+    planes = (each.view(np.uint8).reshape(-1, 8).T for each in (words[kinds == _NUMBERS], rising))
+    parts = (each.tobytes() for each in (kinds, runs[kinds == _TEXT], *planes))
+    return b"".join([*parts, data[runs.size :]])
+
+
+def unshuffle(data: bytes) -> memoryview:
+    """The inverse of `shuffle`. Raises ProtocolError."""
+    if len(data) < _SHUFFLED_FROM:
+        return memoryview(data)
+    source, at = np.frombuffer(data, np.uint8), len(data) // (_RUN + 1)
+    kinds, plain = source[:at], np.empty(len(data) - at, np.uint8)
+    if kinds.max() > _RISING:
+        raise ProtocolError("compressed data with runs of an unknown kind")
+    runs = plain[: at * _RUN].reshape(-1, _RUN)
+    for kind in (_TEXT, _NUMBERS, _RISING):
+        (rows,) = (kinds == kind).nonzero()
+        part = source[at : at + len(rows) * _RUN]
+        at += len(part)
+        if kind != _TEXT:
+            part = part.reshape(8, -1).T.flatten()
+        if kind == _RISING:
+            np.cumsum(part.view("<u8"), out=part.view("<u8"))
+        runs[rows] = part.reshape(-1, _RUN)
+    plain[runs.size :] = source[at:]
+    return plain.data.toreadonly()

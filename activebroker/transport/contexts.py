@@ -1,0 +1,41 @@
+"""Which frames may be compressed together.
+
+Whoever can put text beside a secret, and sees the compressed size, can guess the secret piece by
+piece. So events share a context only within one stream of a supplier and one flow, which has one
+right. Heartbeats, credit and acknowledgements, which hold only names and counters, share another.
+No other frame is compressed: it may hold passwords, code, state, or requests of several members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+
+from activebroker.core.errors import ProtocolError
+from activebroker.node.registrar.messages import MARK, FromRegistrar, ToRegistrar, unseal
+from activebroker.protocol.flows import Acknowledged, CreditReturned, Events, StreamAcknowledged
+from activebroker.protocol.frame import decode
+from activebroker.protocol.messages import Bundle, Heard
+from activebroker.transport.pieces import WHOLE
+
+_ROUTINE = Heard, Acknowledged, CreditReturned, StreamAcknowledged, Bundle
+_CONTROL = "control"
+
+
+def context_of(head: bytes, sender: str) -> Hashable:
+    """What names the context of a frame; None if it is not to be compressed."""
+    if len(head) > WHOLE:
+        return None
+    try:
+        if head[:1] == MARK:
+            letter = unseal(head, sender).body
+            is_routine = isinstance(letter, ToRegistrar | FromRegistrar) and all(
+                isinstance(decode(parts[0]).body, _ROUTINE) for parts in letter.frames
+            )
+            return _CONTROL if is_routine else None
+        body = decode(head).body
+    except ProtocolError:  # the receiver reports it
+        return None
+    if isinstance(body, Events):
+        # The flows of one message have the same right, and those of a shared stream have none.
+        return body.supplier, body.upto[0], body.stream.outlet if body.stream else body.to[:1]
+    return _CONTROL if isinstance(body, _ROUTINE) else None

@@ -1,0 +1,42 @@
+"""Decides whether compression pays on a link between machines, by trying without it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+PERIOD = 1.0  # seconds over which a rate is measured
+# Compressed bytes a second. Credit limits what waits, so over time the link carries what is sent.
+# A slower link is never tried: one flow's credit in plain bytes would block it for seconds.
+FAST = 5e6
+PLAIN_PERIODS = 15  # after which the rate with compression is measured again
+LONGEST_PAUSE = 600.0  # seconds between trials
+
+
+@dataclass(slots=True)
+class Governor:
+    compresses: bool = True
+    _began: float = 0.0  # this period
+    _before: tuple[int, int] = (0, 0)  # the counts then
+    _to_match: float = 0.0  # the rate of plain bytes with compression
+    _periods: int = 0  # in a row: fast ones with compression, or any without
+    _pause: float = 8.0
+    _next_trial: float = 0.0
+
+    def observe(self, now: float, plain: int, sent: int) -> None:
+        """So many bytes were sent in all, counted before and after compression."""
+        if (seconds := now - self._began) < PERIOD:
+            return
+        rate, carried = (plain - self._before[0]) / seconds, (sent - self._before[1]) / seconds
+        self._began, self._before, self._periods = now, (plain, sent), self._periods + 1
+        if self.compresses:
+            if carried < FAST:
+                self._periods = 0
+            elif self._periods > 1 and now >= self._next_trial:  # the first may have filled queues
+                self.compresses, self._to_match, self._periods = False, rate, 0
+        elif rate < 0.9 * self._to_match:
+            if self._periods <= 2:  # else the load has fallen
+                self._pause = min(2 * self._pause, LONGEST_PAUSE)
+                self._next_trial = now + self._pause
+            self.compresses, self._periods = True, 0
+        elif self._periods >= PLAIN_PERIODS:
+            self.compresses, self._periods = True, 1
