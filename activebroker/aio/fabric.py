@@ -100,6 +100,7 @@ class Fabric(CloseableWrapper[blocking.Fabric]):
         since: Since | Mapping[str, Since | None] | None = None,
         groups: int | None = None,
         ordered: bool = True,
+        fields: Sequence[str] | None = None,
     ) -> Channel:
         """Derive a channel from several parents, as `activebroker.Fabric.derive` does."""
         given: Any = parents
@@ -116,6 +117,7 @@ class Fabric(CloseableWrapper[blocking.Fabric]):
                 since=since,
                 groups=groups,
                 ordered=ordered,
+                fields=fields,
             ),
             blocking.Channel._take_back,
         )

@@ -58,6 +58,7 @@ class MapBatches(BatchTransform):
         wait = max_wait.total_seconds() if isinstance(max_wait, timedelta) else max_wait or 0
         is_wait = isinstance(wait, int | float) and 0 <= wait <= LONGEST_WAIT
         is_size = type(batch_size) is int and 0 < batch_size < 1 << 31
+        fields = None if isinstance(fields, str) and fields == "all" else fields
         names = () if fields is None or isinstance(fields, str) else tuple(dict.fromkeys(fields))
         are_names = fields is None or (names and all(isinstance(name, str) for name in names))
         for option, given, fits, expected in (

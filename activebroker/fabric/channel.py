@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from os import PathLike, fspath
 from typing import Any, Unpack, overload
 
@@ -41,6 +42,7 @@ from activebroker.filters.call_options import Async, CallOptions, is_async
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import Everything
 from activebroker.filters.shipping.each import pack_each
+from activebroker.filters.shipping.lineage import Fields
 from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.filters.transforms.transform import Transform
 from activebroker.protocol.requests import (
@@ -127,6 +129,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         since: Since | None = None,
         groups: int | None = None,
         ordered: bool = True,
+        fields: Fields = None,
         **calls: Unpack[CallOptions],
     ) -> Channel:
         """Create a channel of the events that a filter forwards.
@@ -152,6 +155,11 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         begins when the new channel, or one derived from it, gets its first subscription or log,
         which so has all of the output. Without a consumer, call `start_replay`.
 
+        `fields` are those that the filter is sent, as in `["id", "user.name"]`, and that its dead
+        letters keep. Events that it forwards unchanged still have all that their consumers need.
+        By default a built-in window, or an exact filter that cannot raise, is sent the fields that
+        it reads, and any other filter "all".
+
         The channel lives as long as this process is in the fabric or the channel has consumers
         (subscriptions or derived channels), and `lease` seconds more, by default those of the
         fabric. With `keep` it lives until it is closed, and the same call, from any process,
@@ -165,7 +173,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         seconds = None if keep else self._membership.lease if lease is None else lease
         place, partitioning = partitioning_of(at, groups, ordered)
         filter = Async(filter, **calls) if calls else filter
-        return self._derive(filter, Wanted(place, name, seconds, {self.name: since}, partitioning))
+        wanted = Wanted(place, name, seconds, {self.name: since}, partitioning, fields=fields)
+        return self._derive(filter, wanted)
 
     def derive_each(
         self,
@@ -297,7 +306,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
             A condition, as a string or a function of the content. Other events are dropped, at
             their supplier if possible.
         `fields`
-            The columns that the function gets; by default all.
+            The columns that the function gets; by default all. With another class as `output`,
+            only these, the output's and those of `where` are sent, and kept in dead letters.
         `output`
             The type of the table's rows; by default the class's `output`, or else this channel's.
         `deterministic`
@@ -307,7 +317,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         """
         from activebroker.batches.map_batches import MapBatches  # which imports the windows
 
-        return self._transform(MapBatches, function, **options)
+        make = partial(MapBatches, fields=options.pop("fields", None))
+        return self._transform(make, function, **options)
 
     def _transform(
         self, make: Callable[..., Transform], function: object, **options: Any

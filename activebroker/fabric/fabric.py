@@ -208,6 +208,7 @@ class Fabric(TableLoader, Closeable, Bound):
         since: Since | Mapping[str, Since | None] | None = None,
         groups: int | None = None,
         ordered: bool = True,
+        fields: Sequence[str] | None = None,
     ) -> Channel:
         """Create a channel from several parent channels with one filter.
 
@@ -228,7 +229,7 @@ class Fabric(TableLoader, Closeable, Bound):
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
         return derive_from(
-            self._membership, parents, filter, at, name, seconds, since, groups, ordered
+            self._membership, parents, filter, at, name, seconds, since, groups, ordered, fields
         )
 
     def connector(self, name: str) -> SourceHandle | SinkHandle:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -40,6 +41,7 @@ class FilterHandle:
         """This process has derived the channel, or found it again."""
         if self._partial is not None and packed.partial is not None:
             self._partial._adopt(packed.partial, needs_code)
+            self._show_fields(packed.partial.extraction)
         self._input = packed.input
         if needs_code:
             self._upgrade(packed.filter, fields=packed.envelope.fields)
@@ -107,7 +109,19 @@ class FilterHandle:
             needs = "The next version of this channel must be an Aggregate with partial=True"
             raise refusal(needs, Feature.UPGRADE, Feature.OTHER_PARTIAL)
         changed = first._upgrade(halves[0], None, timeout, fields)
-        return self._upgrade(halves[1], migrate, timeout) or changed
+        changed |= self._upgrade(halves[1], migrate, timeout)
+        self._show_fields(first.extraction)
+        return changed
+
+    def _show_fields(self, half: Extraction | None) -> None:
+        """With partial aggregation, it is the first half that is sent events."""
+        if half is not None and self.extraction is not None:
+            self.extraction = replace(
+                self.extraction,
+                projection=half.projection,
+                passes_on=half.passes_on,
+                why_all=half.why_all,
+            )
 
     def _upgrade(
         self,

@@ -73,6 +73,7 @@ class Placement(CallOptions, total=False):
     since: Since | None
     groups: int | None
     ordered: bool
+    fields: Sequence[str] | None
 
 
 class MapOptions(Placement, total=False):
@@ -89,7 +90,6 @@ class BatchOptions(Placement, total=False):
     on_error: Literal["skip", "stop"]
     batch_size: int
     max_wait: float | timedelta | None
-    fields: Sequence[str] | None
 
 
 class Model(Protocol[Out]):

@@ -16,7 +16,7 @@ from predicate_extract.algebra.terms import Call, Const, Field, Term
 Path = tuple[str, ...]
 Projection = tuple[Path, ...] | None
 
-_NAME = re.compile(r"(?:^|\.)((?:\\.?|[^.\\])*)", re.DOTALL)
+_NAME = re.compile(r"\.((?:\\.?|[^.\\])*)", re.DOTALL)
 
 
 def of(paths: Iterable[Sequence[str]]) -> Projection:
@@ -65,7 +65,9 @@ def parse(fields: Iterable[str] | None) -> Projection:
     """The projection on fields that are given as text, such as `["id", "user.name"]`."""
     if fields is None:
         return None
-    return of([re.sub(r"\\([.\\])", r"\1", name) for name in _NAME.findall(f)] for f in fields)
+    return of(
+        [re.sub(r"\\([.\\])", r"\1", name) for name in _NAME.findall(f".{f}")] for f in fields
+    )
 
 
 def dotted(path: Path) -> str:

@@ -35,6 +35,10 @@ Target = Annotated[
         help="A filter class, an instance of one, or a function of the content; also module:NAME.",
     ),
 ]
+Fields = Annotated[
+    str | None,
+    typer.Option(metavar="NAME,...", help="The fields that the filter is sent, or 'all'."),
+]
 
 
 def deploy(
@@ -73,6 +77,7 @@ def deploy(
             help="Create the parent with this type, if it does not exist yet.",
         ),
     ] = None,
+    fields: Fields = None,
     key: Key = None,
     as_json: AsJson = False,
 ) -> None:
@@ -95,11 +100,14 @@ def deploy(
         at = at or (_least_loaded(status) if first is None else SUPPLIER)  # the log's broker
         derive = opened[0].derive if len(opened) == 1 else partial(fabric.derive, opened)
         try:
-            channel = derive(filter, at=at, name=name, keep=True, since=first)
+            channel = derive(
+                filter, at=at, name=name, keep=True, since=first, fields=_names(fields)
+            )
         except NameTaken as error:
             if not before.get(name, {}).get("filter"):
                 raise
             command = shlex.join(["activebroker", "upgrade", name, target])
+            command += f" --fields {shlex.quote(fields)}" if fields else ""
             raise NameTaken(f"{error} To replace only its code here: {command}") from error
         if start:
             channel.start_replay()
@@ -130,6 +138,7 @@ def upgrade(
             "events that the filter is slow at.",
         ),
     ] = None,
+    fields: Fields = None,
     key: Key = None,
     as_json: AsJson = False,
 ) -> None:
@@ -144,10 +153,14 @@ def upgrade(
         raise InvalidOption(f"--migrate names a function, as FILE.py:FUNCTION; not {migrate}.")
     with visit("upgrade", address, key) as fabric:
         opened = fabric.channel(channel)
-        changed = opened.upgrade(filter, migrate=function, timeout=timeout)
+        changed = opened.upgrade(filter, migrate=function, timeout=timeout, fields=_names(fields))
         outcome = _outcome(fabric, opened) | {"changed": changed}
     verb = "is upgraded" if changed else "has this filter already"
     report_outcome(_sentence(outcome, verb), outcome, as_json)
+
+
+def _names(fields: str | None) -> list[str] | str | None:
+    return fields if fields is None or fields == "all" else [e.strip() for e in fields.split(",")]
 
 
 def _parent(fabric: Fabric, name: str, cls: type | None, known: list[str]) -> Channel:

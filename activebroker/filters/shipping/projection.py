@@ -128,7 +128,11 @@ def sent(
         for name in spec.fields
         for path in [*_declared(spec, type_, name), *(e for e in need.used if ".".join(e) == name)]
     )
-    if lacking := _names(path for path in need.used if not projection.has(given, path)):
+    absent = [path for path in need.used if not projection.has(given, path)]
+    if spec.operator is None and found.transform is None and not found.exact:
+        # The user may know which part of an object is read where the analysis has lost it.
+        absent = [path for path in absent if not projection.intersection(given, (path,))]
+    if lacking := _names(absent):
         raise InvalidFilter(
             f"{spec.name} reads {', '.join(map(repr, lacking))}, which its fields lack: give "
             f"fields={[*spec.fields, *lacking]}, or leave out fields=."
