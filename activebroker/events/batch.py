@@ -18,7 +18,7 @@ from activebroker.events.columns.records import Record
 from activebroker.events.columns.sizes import size
 from activebroker.events.event import Event
 from activebroker.events.types import EventType
-from predicate_extract.algebra.projection import Projection, text
+from predicate_extract.algebra.projection import Projection, intersection, text
 
 _INT64 = pa.int64()
 Mask = npt.NDArray[np.bool_]
@@ -270,6 +270,10 @@ class Batch:
         self.require(paths)
         return self if (type := self.type.project(paths)) is self.type else self._cut(type)
 
+    def within(self, paths: Projection) -> Batch:
+        """Return the same events with those of these fields that they have."""
+        return self.project(paths if self.type.has(paths) else intersection(paths, self.projection))
+
     def require(self, paths: Projection) -> None:
         """Raise `FieldNotSent` unless it has these fields."""
         if not self.type.has(paths):
@@ -326,6 +330,7 @@ def in_order(batches: Sequence[Batch]) -> list[Batch]:
     """The rows of batches of one supplier in the order of their numbers, each number once."""
     if not batches:
         return []
+    batches = sorted(batches, key=lambda each: each.projection is not None)  # whole rows win
     owners = np.repeat(np.arange(len(batches)), [len(each) for each in batches])
     rows = np.concatenate([np.arange(len(each)) for each in batches])
     _, firsts = np.unique(np.concatenate([each.seqs for each in batches]), return_index=True)

@@ -33,6 +33,7 @@ class Chunk(Struct, gc=False):
     # Stands for the batch from which its rows were selected. Chunks of one origin can travel as one
     # batch again, even after they have passed different exact filters.
     origin: object = None
+    uncut: Batch | None = None  # has its rows with the fields that their outlet has left out
 
     def __post_init__(self) -> None:
         self.nbytes = self.batch.nbytes
@@ -100,6 +101,7 @@ def split(chunk: Chunk, since: tuple[int, int], by_seq: bool) -> tuple[Chunk | N
             upto,
             _rows=None if rows is None else rows[some],
             positions=None if chunk.positions is None else chunk.positions[some],
+            uncut=chunk.uncut and chunk.uncut.slice(some.start, some.stop - some.start),
         )
 
     return part(slice(0, first), since), part(slice(first, batch.num_rows), chunk.upto)

@@ -14,6 +14,7 @@ from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.matching.assumptions import Assumptions, assumed, together
+from activebroker.matching.fields import read_by, united
 from activebroker.matching.key_set import Reader, Uses
 from predicate_extract import (
     TRUE,
@@ -75,6 +76,21 @@ class Interest(msgspec.Struct, frozen=True, cache_hash=True, omit_defaults=True,
     def tables(self) -> frozenset[str]:
         return tables_in(self.whole)
 
+    @cached_property
+    def rows(self) -> Interest:
+        """The interest in the same events, with all their fields."""
+        return msgspec.structs.replace(self, fields=None)
+
+    @cached_property
+    def needs(self) -> Projection:
+        """The fields that an outlet must have to serve it: also those by which it selects."""
+        if self.fields is None or self.right == EVERYTHING.json:  # a right that is not spelled out
+            return None
+        wanted = self if self.tracked is None else self.tracked.wanted
+        texts = self.json, self.onward, self.right, wanted.json, wanted.onward
+        predicates = map(_parse, filter(None, texts))
+        return united([self.fields, *(None if p is None else read_by(p) for p in predicates)])
+
 
 class Tracked(msgspec.Struct, frozen=True):
     wanted: Interest
@@ -110,8 +126,17 @@ def interest_of(
     if onward.paced is not None:
         wanted = msgspec.structs.replace(wanted, paced=_before(envelope, onward.paced))
     if envelope.tracking is None:
-        return _with_keys(wanted, envelope, reader) if envelope.tables else wanted
-    return Interest(tracked=Tracked(wanted, envelope.tracking))
+        wanted = _with_keys(wanted, envelope, reader) if envelope.tables else wanted
+    else:
+        wanted = Interest(tracked=Tracked(wanted, envelope.tracking))
+    below = onward.fields if envelope.passes_on else ()
+    return projected(wanted, united([envelope.projection, below]))
+
+
+def projected(interest: Interest, fields: Projection) -> Interest:
+    """The interest in these fields of the same events."""
+    is_same = fields == interest.fields
+    return interest if is_same else msgspec.structs.replace(interest, fields=fields)
 
 
 def _before(envelope: Envelope, paced: Paced) -> Paced:
@@ -182,11 +207,14 @@ def sufficient(predicate: Predicate) -> str:
 def union(interests: Iterable[Interest], certain: bool = True) -> Interest:
     """What any of these wants, or has a right to."""
     distinct = tuple(dict.fromkeys(interests))
+    fields = united(each.needs for each in distinct)
     paced = _paced(distinct) if certain else None
     if (json := _union(distinct)) == EVERYTHING.json:
-        return Interest(json, certain, paced=paced)
+        return Interest(json, certain, paced=paced, fields=fields)
     assumes = together(each.assumes for each in distinct)
-    return Interest(json, certain, assumes=assumes, paced=paced, keys=common_keys(distinct))
+    return Interest(
+        json, certain, assumes=assumes, paced=paced, keys=common_keys(distinct), fields=fields
+    )
 
 
 def _paced(interests: tuple[Interest, ...]) -> Paced | None:

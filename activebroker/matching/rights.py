@@ -24,6 +24,7 @@ from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.matching.assumptions import REMEMBERED, assumed, together
 from activebroker.matching.chunk import Chunk
+from activebroker.matching.fields import read_by
 from activebroker.matching.interest import EFFORT, EVERYTHING, Interest, sufficient, written
 from activebroker.matching.items import with_items, with_items_of
 from activebroker.matching.operands import Columns, Objects, has_objects
@@ -141,8 +142,11 @@ def _for(right: str, type: EventType) -> Predicate | None:
     if (key := (right, type.fingerprint)) not in _bound:
         if len(_bound) >= REMEMBERED:
             _bound.clear()
+        found: Predicate | None
         try:
-            found = _bind(right, type.fingerprint, type.schema)
+            found = _bind(right, type.whole.fingerprint, type.whole.schema)
+            # A key that was left out must not count as absent.
+            found = found if type.has(read_by(found)) else None
         except (AccessDenied, InvalidOption):
             found = None
         _bound[key] = found

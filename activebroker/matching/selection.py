@@ -40,6 +40,8 @@ class Selection:
         """
         if interest.tracked is not None:
             return self._chunk
+        if interest.fields is not None:
+            interest = interest.rows
         if interest not in self._found:
             chunk, selected = self._chunk, self._select(interest)
             self._found[interest] = (
@@ -140,6 +142,7 @@ class Audience:
 
     def add(self, name: str, interest: Interest) -> None:
         """Note what a subscriber wants from now on."""
+        interest = interest if interest.fields is None else interest.rows
         if (group := self._groups.get(interest)) is None:
             group = self._groups[interest] = _Group(interest)
             self._index.add(group, _sufficient(interest))

@@ -19,6 +19,7 @@ from activebroker.events import Batch, EventType, load
 from activebroker.filters.event_time.progress import as_events
 from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.projector import CutBuffers
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets, Succession
 from activebroker.node.dataplane.plane import Plane
@@ -216,7 +217,9 @@ class Departure:
     def _events_of(self, bodies: Iterable[tuple[Body, Buffers]]) -> Iterator[tuple[int, Batch]]:
         """The events in messages that this node has sent, each batch with its stream."""
         for body, buffers in bodies:
-            if isinstance(body, Events):
+            if isinstance(body, Events) and isinstance(buffers, CutBuffers):
+                yield from ((body.upto[0], batch) for batch in buffers.uncut)
+            elif isinstance(body, Events):
                 yield body.upto[0], load(self.types[body.type], body.supplier, buffers)
 
     def _waiting_for(self, target: str) -> Iterator[tuple[int, Batch]]:
@@ -227,7 +230,7 @@ class Departure:
                 if outlet.supplier is not None and flow.spec.target == target:
                     for item in flow.waiting:
                         if isinstance(item, Chunk):
-                            yield outlet.stream, item.batch
+                            yield outlet.stream, item.uncut or item.batch
 
     def _events_under_way(self, left: Legacy) -> Iterator[tuple[int, Batch]]:
         """The events of suppliers here that are retained for subscribers, or wait for filters here,

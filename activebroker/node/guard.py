@@ -233,6 +233,8 @@ class Guard:
             if body.supplier != permit.spec.supplier:
                 raise Breach(f"events in the name of supplier {body.supplier!r}")
             kind = self._context.registry.get(body.type)
+            if permit.spec.stores and kind is not None and kind.projection is not None:
+                raise Breach("events for a log that lack fields")
             while kind is not None and kind.name != permit.type:
                 kind = kind.parent
             if kind is None and permit.type and body.type != PROGRESS.fingerprint:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
+from activebroker.events import Batch
 from activebroker.filters import Envelope
+from activebroker.filters.event_time.progress import is_progress
 from activebroker.protocol.roles import FilterRole, PartRole, RelayRole, Role
 from activebroker.protocol.specs import Checkpoint, Horizon, is_foreign
+from predicate_extract.algebra.projection import Projection
 
 
 class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -53,6 +58,19 @@ class StageSpec(msgspec.Struct, frozen=True):
     def makes(self) -> str:
         """The channel, or the relay, whose stage this is."""
         return self.role.name if isinstance(self.role, RelayRole) else self.channel
+
+    @property
+    def fields(self) -> Projection:
+        """The fields that its filter sees, however many more have come for its neighbours."""
+        envelope = self.envelope
+        return None if envelope is None or envelope.passes_on else envelope.projection
+
+    def cut(self, items: Sequence[Batch | str]) -> Sequence[Batch | str]:
+        """Items with its `fields` alone. A partitioner passes on what it gets, since its key groups
+        are upgraded before it."""
+        if (fields := self.fields) is None or isinstance(self.role, PartRole):
+            return items
+        return [e if isinstance(e, str) or is_progress(e) else e.within(fields) for e in items]
 
     def is_foreign_to(self, node: str) -> bool:
         return is_foreign(node, self.envelope)

@@ -148,6 +148,7 @@ def _change_branches(
     for branch, envelope in zip(join.branches, to, strict=True):
         now = branch.envelope
         is_same = (envelope.predicate, envelope.tracking) == (now.predicate, now.tracking)
+        is_same &= envelope.projection == now.projection
         if is_same or branch.next or branch.closed:
             continue
         failure = yield from _change(context, wiring, branch, envelope, body)
@@ -203,8 +204,9 @@ def _relays(graph: Graph, channel: Derived) -> list[Relay]:
 
 def _wide(graph: Graph, channel: Derived, envelope: Envelope) -> Interest:
     """What a filter wants now, or with another envelope."""
-    wanted = [channel.interest, *(each.interest for each in graph.feeding_inlets(channel))]
-    own = [Interest(each.json, assumes=each.assumes) for each in wanted]
+    now = channel.interest_of(channel.envelope, EVERYTHING)
+    wanted = [now, *(each.interest for each in graph.feeding_inlets(channel))]
+    own = [Interest(each.json, assumes=each.assumes, fields=each.needs) for each in wanted]
     either = union([*own, channel.interest_of(envelope, EVERYTHING)], certain=False)
     return channel.within_right(either)
 

@@ -13,8 +13,9 @@ from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.matching.assumptions import contradicts
-from activebroker.matching.interest import MOST_CLOCKS, interest_in
+from activebroker.matching.interest import MOST_CLOCKS, interest_in, projected
 from predicate_extract import TRUE, PredicateFormatError, intersection, precondition
+from predicate_extract.algebra.projection import text
 
 
 def demand(channel: Derived) -> Interest:
@@ -25,9 +26,12 @@ def demand(channel: Derived) -> Interest:
     envelope = channel.envelope
     if wanted.paced is not None and not envelope.exact:
         wanted = replace(wanted, paced=None)
+    # Other filters encode what they forward anew, for which they need whole contents.
+    passes_rows = envelope.passes_on and envelope.only_looks and envelope.projection is not None
+    fields, wanted = wanted.fields if passes_rows else None, projected(wanted, None)
     if wanted == EVERYTHING or envelope.exact or (channel.type.untyped and envelope.only_looks):
-        return wanted
-    return _rewritten(wanted, envelope.outputs, envelope.output, envelope.input)
+        return projected(wanted, fields)
+    return projected(_rewritten(wanted, envelope.outputs, envelope.output, envelope.input), fields)
 
 
 def hindrance(channel: Derived) -> str:
@@ -67,6 +71,12 @@ def wants(channel: Derived) -> str:
     return interest.json if interest.further == TRUE else _shortened(interest, channel.parent.type)
 
 
+def fields_sent(channel: Derived) -> tuple[str, ...] | None:
+    """For users: the fields that a channel's filter asks for; None for all."""
+    feeding = (channel.parent.inlets[stage].interest for stage in channel.stages)
+    return text(next(feeding, channel.interest).fields)
+
+
 def why_no_less(channel: Derived) -> str:
     """For users: why the channel's filter is sent what it is."""
     if why := hindrance(channel):
@@ -86,7 +96,7 @@ def why_no_less(channel: Derived) -> str:
         return f"{timed}, and only its filter's code can tell these"
     if timed:
         return f"{timed}, and its subscribers want all events or over {MOST_CLOCKS} kinds of time"
-    if channel.onward == EVERYTHING:
+    if channel.onward.rows == EVERYTHING:
         return "what its subscribers want rules out no input of its filter, as far as is known"
     return "its subscribers want these"
 

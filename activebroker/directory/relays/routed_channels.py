@@ -257,7 +257,7 @@ def _subscribing(root: Root) -> list[str]:
 def _audience(root: Root) -> Audience | None:
     """None if the channel has no subscription."""
     inlets = [each for each in root.inlets.values() if each.makes is None]
-    selects = 2 * sum(each.interest != EVERYTHING for each in inlets) > len(inlets)
+    selects = 2 * sum(each.interest.rows != EVERYTHING for each in inlets) > len(inlets)
     return Audience(len({each.node for each in inlets}), selects) if inlets else None
 
 

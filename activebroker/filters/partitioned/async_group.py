@@ -26,4 +26,4 @@ class AsyncRowGroup(AsyncRunner, RowGroup):
         if isinstance(item, str) or not context.spans:
             return super()._batches_in(item, context)
         types = self._payload.types
-        return [batch for _, parcel in parcels_in(item) for batch in batches_of(parcel, types)]
+        return [b for _, each in parcels_in(item) for b in batches_of(each, types, context.fields)]

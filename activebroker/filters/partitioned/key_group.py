@@ -37,7 +37,7 @@ class RowGroup(PartRunner):
     def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
         result, offsets = RunResult(), context.offsets
         if offsets and issubclass(self._payload.cls, BatchTransform):
-            return self._with(self._together(items, result), result)
+            return self._with(self._together(items, context, result), result)
         made: list[Parcel] = []
         for number, item in enumerate(items):
             if not offsets:
@@ -47,14 +47,15 @@ class RowGroup(PartRunner):
                 made += self._finish(item, offsets[number][0], result)
             else:
                 for _, parcel in parcels_in(item):
-                    result.given += (batches := batches_of(parcel, self._payload.types))
+                    batches = batches_of(parcel, self._payload.types, context.fields)
+                    result.given += batches
                     made.append(self._round(parcel, batches, result))
         return self._with(made, result)
 
-    def _together(self, items: Items, result: RunResult) -> list[Parcel]:
+    def _together(self, items: Items, context: RunContext, result: RunResult) -> list[Parcel]:
         """Parcels are small, so one call of `map_batches` takes the events of several."""
         parcels = [p for item in items if not isinstance(item, str) for _, p in parcels_in(item)]
-        given = [batches_of(parcel, self._payload.types) for parcel in parcels]
+        given = [batches_of(parcel, self._payload.types, context.fields) for parcel in parcels]
         result.given += chain.from_iterable(given)
         mapped, made = iter(self._map_batches(result.given)), []
         for parcel, batches in zip(parcels, given, strict=True):

@@ -32,6 +32,8 @@ from activebroker.events import (
     load,
 )
 from activebroker.events.small_batch import Ints, SmallBatch
+from activebroker.filters.event_time.progress import is_progress
+from predicate_extract.algebra.projection import Projection
 
 LAST = 2**63 - 1
 Round = tuple[int, int, int]  # a stream, an offset in it, and a number; they rise in a stream
@@ -125,8 +127,9 @@ def pieces_of(batches: Iterable[Batch]) -> tuple[Piece, ...]:
     return tuple(Piece(b.supplier, _described(b.type), bytes(*dump(b))) for b in batches)
 
 
-def batches_of(parcel: Parcel, types: TypeRegistry) -> list[Batch]:
-    return [load(types.resolve(_description(p.type)), p.supplier, [p.data]) for p in parcel.pieces]
+def batches_of(parcel: Parcel, types: TypeRegistry, fields: Projection = None) -> list[Batch]:
+    got = [load(types.resolve(_description(p.type)), p.supplier, [p.data]) for p in parcel.pieces]
+    return got if fields is None else [e if is_progress(e) else e.within(fields) for e in got]
 
 
 def as_batch(supplier: str, parcels: Sequence[tuple[int, Parcel]]) -> Batch:

@@ -14,6 +14,7 @@ from activebroker.events import Batch
 from activebroker.filters.call_options import Offer, Uptake
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.shared import Update
+from predicate_extract.algebra.projection import Projection
 
 _FILTERS = __file__.rpartition("runners")[0]
 _HERE = _FILTERS, f"{_FILTERS.rpartition('filters')[0]}node"  # a worker calls hooks from there
@@ -68,6 +69,7 @@ class RunContext(msgspec.Struct, frozen=True):
     counts: Sequence[bytes] = ()
     offer: Offer | None = None  # for an async filter
     floor: int = 0  # for a table's keeper: the oldest version that a reader may need
+    fields: Projection = None  # for a key group: those that its filter sees
 
     @property
     def offsets(self) -> list[tuple[int, int]]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from activebroker.matching import EVERYTHING, Chunk
+from activebroker.matching.interest import projected
 from activebroker.node.dataplane.flow.subscribers import OutFlow, Subscriber
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.protocol.specs import Offset
@@ -140,4 +141,4 @@ def _is_plain(subscriber: Subscriber, supplier: str) -> bool:
     """Whether it is a subscription that wants everything, and is a member of a stream."""
     if (flow := subscriber.open_flow(supplier)) is None or flow.feeds_stage or subscriber.retains:
         return False
-    return flow.shared and subscriber.interest == EVERYTHING
+    return flow.shared and projected(subscriber.interest, None) == EVERYTHING

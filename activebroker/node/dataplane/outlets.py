@@ -118,6 +118,7 @@ class Outlets:
         if id in self._plane.outlets:
             raise ProtocolError(f"{self._context.here!r} has an outlet {id} already.")
         self._plane.outlets[id], outlet.serve = outlet, self.streams.serve
+        outlet.projector = self.streams.projector
         outlet.totals = self._plane.accounts.open(channel, self._context.now, major)
         outlet.awaited.update(dict.fromkeys(self.awaited.get(channel, ())))
         self._wait_if_blocked(outlet)
@@ -378,11 +379,14 @@ class Outlets:
         else is sent, so that order is preserved."""
         while self._leaving:
             leaving, self._leaving = self._leaving, {}
+            self.streams.projector.recent.clear()
             for target, shipments in leaving.items():
                 for shipment in shipments:
                     for head, chunk in shipment.messages():
                         self._context.announce(target, chunk.batch.type)
-                        self._context.send(target, head, chunk.buffers)
+                        is_whole = chunk.batch.type.projection is None
+                        buffers = chunk.buffers if is_whole else shipment.cut_buffers(chunk)
+                        self._context.send(target, head, buffers)
 
     def _carry(self, flow: OutFlow, item: Item) -> None:
         spec = flow.spec
@@ -408,6 +412,8 @@ class Outlets:
     def _ship(self, outlet: Outlet | None, whole: Chunk, draft: Draft, head: StreamHead) -> None:
         new = _shipment(outlet, whole) if outlet else Shipment(None, True, False, [])
         new.whole, new.stream, new.to, new.shares = whole, head, draft.to, draft.shares
+        if draft.chunk is not None:  # it lacks the rows of other flows
+            new.batch = None
         if draft.target == self._context.here:
             events = new.head(whole, new.to, tuple(new.shares))
             self._plane.under_way.append(SharedArrival(events, whole))

@@ -177,6 +177,8 @@ class StreamReceiver:
                     effect.uncertain.append(id)
             else:
                 left[key] = number
+        if drafts.all:
+            self._sender.cut(drafts)
         drafts.count()
         if effect.inlets:
             receipt.holds += 1

@@ -18,8 +18,10 @@ from activebroker.core.streams import supplier_in
 from activebroker.events.slices import SHORT, sizes_of
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.matching import COUNTED, Chunk, Wanted
+from activebroker.matching.fields import united
 from activebroker.node.dataplane.flow.excerpt import Excerpt, compact
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.projector import Projector
 from activebroker.node.dataplane.flow.shared_batch import To
 from activebroker.node.dataplane.flow.subscribers import OutFlow, Route, Subscriber
 from activebroker.node.dataplane.folds import Fold
@@ -44,6 +46,7 @@ class Draft:
     members: list[Subscriber] = field(default_factory=list)  # of these flows
     shares: list[Share] = field(default_factory=list)
     owed: list[tuple[OutFlow, Offset]] = field(default_factory=list)  # acknowledgements
+    chunk: Chunk | None = None  # its rows alone, if its members need only some fields
 
 
 class Drafts:
@@ -124,7 +127,7 @@ class StreamSender:
 
     def __init__(self, plane: Plane, ship: Ship) -> None:
         self._plane = plane
-        self._ship = ship
+        self._ship, self.projector = ship, Projector()
         self._numbers = itertools.count()
         # Messages, by target and number.
         self.unacknowledged: dict[tuple[str, int], Owed] = {}
@@ -196,12 +199,33 @@ class StreamSender:
                 others = []
         outlet.count_sent(events, total)
         compact(retained)
+        self.cut(drafts)
         if outlet.supplier is not None and outlet.only_passes_on:
             plane.deferred = drafts.count
         else:
             drafts.count()
         self.send(("", outlet.id), drafts, bool(retained) or outlet.tracks)
         return left
+
+    def cut(self, drafts: Drafts) -> None:
+        """Leave the fields out of each message that none of its members needs."""
+        for draft in drafts.all:
+            if draft.members[0].interest.fields is None or draft.target == self._plane.context.here:
+                continue
+            if (fields := united(each.interest.fields for each in draft.members)) is None:
+                continue
+            rows = sorted({row for share in draft.shares for row in share.rows})
+            places = {row: place for place, row in enumerate(rows)}
+            own = Chunk(drafts.chunk.batch.take(rows), upto=drafts.chunk.upto)
+            draft.chunk, members = self.projector.cut(own, fields), iter(draft.members)
+            selections = [[places[row] for row in share.rows] for share in draft.shares]
+            sizes = sizes_of(draft.chunk.batch, selections)
+            for share, its, nbytes in zip(draft.shares, selections, sizes, strict=True):
+                for member in itertools.islice(members, share.flows):
+                    flow, saved = cast(OutFlow, member.flow), share.nbytes - nbytes
+                    flow.cut_bytes += saved
+                    self._plane.outlets[flow.spec.outlet].count_sent(0, -saved)
+                share.rows, share.nbytes = its, nbytes
 
     def send(
         self, origin: Origin, drafts: Drafts, urgent: bool, then: Callable[[], None] | None = None
@@ -215,7 +239,7 @@ class StreamSender:
             self.unpaid[target, number] = origin, nbytes
             self._charge(origin, target, nbytes)
             head = StreamHead(number, origin[1], len(draft.shares), nbytes, urgent)
-            self._ship(self._outlet(origin), drafts.chunk, draft, head)
+            self._ship(self._outlet(origin), draft.chunk or drafts.chunk, draft, head)
 
     def answered(self, peer: str, body: StreamAcknowledged) -> None:
         for number, excepted in body.received.items():

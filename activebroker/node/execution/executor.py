@@ -251,6 +251,8 @@ class Executor:
         return [*told, StageChanged(stage, taken.state, None, taken.blocks)]
 
     def _run(self, runner: Runner, work: RunStage) -> RunResult:
+        items = self.spec.cut(work.items)
+
         def run() -> RunResult:
             if work.pins:  # like on_start, indexing a large table may take longer than an event
                 missed = WATCH.get().hook("on_start", self._lookups.advance, work.pins)
@@ -263,10 +265,9 @@ class Executor:
                 return runner.idle()
             if work.end:
                 return runner.end_all()
-            context = RunContext(
-                work.spans, work.facts, work.only, work.cuts, work.counts, work.offer, work.floor
-            )
-            return runner.run(work.items, context)
+            told = work.spans, work.facts, work.only, work.cuts, work.counts, work.offer, work.floor
+            context = RunContext(*told, fields=self.spec.fields)
+            return runner.run(items, context)
 
         result, failed = self._attempt(run)
         # What an aligned filter had taken in is no longer known: nothing after that would be right.
@@ -276,7 +277,7 @@ class Executor:
         if self._late and not work.replays:
             result.failures += self._late
             self._late = []
-        given, result.given = result.given or work.items, []
+        given, result.given = result.given or items, []
         if lost := [*result.failures, *result.late_samples]:
             result.rows = self._attempt(lambda: failed_rows(lost, given))[0] or []
         if work.large:

@@ -168,6 +168,9 @@ class SinkWriter:
     def _write(self, batch: Batch, span: Span | None) -> list[Failure]:
         if (new := self._new(batch, span)) is None:
             return []
+        if new.projection is not None:
+            why = "It was sent with only some of its fields, and a sink writes all."
+            return [self._failure(new.slice(row, 1), why) for row in range(len(new))]
         refused = self.target.write(new)
         self._refused.update((len(self._pending), row) for row, _ in refused)
         self._pending.append((new, span))

@@ -135,6 +135,7 @@ class LogOutlet(Outlet):
         subscriber.since = {**cursor.since, **subscriber.since}
         if spec.resumes:  # the cursor before may have had changes that were still to come
             subscriber.interest = spec.interest
+            self.subscribers[subscriber.name] = subscriber
         self._tell_skipped(subscriber, cursor)
         self._end_if_due(spec.subscriber)
 
@@ -176,7 +177,7 @@ class LogOutlet(Outlet):
                     READ,
                     cursor.start,
                     dict(subscriber.since) if cursor.position is None else {},
-                    EVERYTHING if cursor.wanted else subscriber.interest,
+                    EVERYTHING if cursor.wanted else subscriber.interest.rows,
                 )
 
     @property
@@ -293,6 +294,7 @@ class LogOutlet(Outlet):
         assert cursor.position is not None
         while cursor.wanted and cursor.wanted[0].position <= cursor.position:
             subscriber.interest = cursor.wanted.popleft().interest
+            self.subscribers[subscriber.name] = subscriber
         supplier = supplier_of(item)
         had = subscriber.since.get(supplier, NOWHERE)
         part: Chunk | StreamEnded | None = item

@@ -467,15 +467,16 @@ class Outlet(Retention):
             # A source repeats its events in other batches. A subscriber that drops all of one would
             # never acknowledge an offset beyond it.
             item = cut_short(item, (item.upto[0], item.batch.last_seq + 1))
+        if subscriber.retains:
+            self.keep(subscriber, supplier, item)
         if isinstance(item, Chunk):
+            item = item if subscriber.interest.fields is None else self._cut(subscriber, item)
             events, nbytes = events_in(item.batch), item.nbytes
             subscriber.count(supplier, item.upto, events, nbytes)
             if subscriber.flow is not None:
                 self.count_sent(events, nbytes)
         else:
             subscriber.sent[supplier] = item.upto
-        if subscriber.retains:
-            self.keep(subscriber, supplier, item)
         if (flow := subscriber.flow) is not None:
             flow.unasked = True
             if not isinstance(item, Chunk):

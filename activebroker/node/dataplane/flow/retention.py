@@ -6,12 +6,14 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Self
 
+from activebroker.core.limits import MAX_RETAINED_BYTES
 from activebroker.matching import (
     Chunk,
 )
 from activebroker.node.dataplane.flow.back_pressure import Carry, FlowControl
 from activebroker.node.dataplane.flow.excerpt import Excerpt
 from activebroker.node.dataplane.flow.inlet import supplier_of
+from activebroker.node.dataplane.flow.projector import Projector
 from activebroker.node.dataplane.flow.subscribers import (
     Subscriber,
 )
@@ -27,6 +29,7 @@ class Retention(FlowControl):
         self.offsets: Offsets = {}  # how far the outlet has come
         self.ended = False
         self.beside: dict[str, Self] = {}  # by subscriber, the outlets of stages at this node
+        self.projector: Projector | None = None
 
     @property
     def drained(self) -> bool:
@@ -86,6 +89,19 @@ class Retention(FlowControl):
             if (flow := each.flow) and flow.unasked and not each.stores and each.unacknowledged:
                 flow.unasked = False
                 self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
+
+    def _cut(self, subscriber: Subscriber, chunk: Chunk) -> Chunk:
+        """A chunk with the fields that a subscriber's node needs. Within a node it stays whole."""
+        flow = subscriber.flow
+        if flow is None or flow.target == flow.spec.source or self.projector is None:
+            return chunk
+        cut = self.projector.cut(chunk, self.subscribers.fields_at(flow.target))
+        before, step = flow.cut_bytes, MAX_RETAINED_BYTES // 4
+        flow.cut_bytes += chunk.nbytes - cut.nbytes
+        # Its checkpoints are due by the bytes that it gets, and many more are retained.
+        if subscriber.retains and before // step < flow.cut_bytes // step:
+            self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
+        return cut
 
     def all_acknowledged(self, upto: Offsets) -> bool:
         """Whether every subscriber has acknowledged what it was given up to these offsets."""

@@ -16,6 +16,7 @@ from activebroker.events.positioned import Positions, as_array
 from activebroker.events.slices import SEVERAL, SHORT, Rows, merged, take_each
 from activebroker.events.small_batch import Ints
 from activebroker.matching import COUNTED, Chunk
+from activebroker.node.dataplane.flow.projector import CutBuffers
 from activebroker.protocol.flows import Events, Placement, Share, StreamHead
 
 To = tuple[int, int]  # a flow and its inlet
@@ -84,6 +85,12 @@ class Shipment(Struct):
             for each in taken.values()
             if each.chunk is not None and not (joined and len(each.chunk.batch) <= SHORT)
         ]
+
+    def cut_buffers(self, chunk: Chunk) -> CutBuffers:
+        """The buffers of one of its messages, if their events lack fields."""
+        buffers, chunks = CutBuffers(chunk.buffers), [self.whole, *(c for c, _ in self.parts)]
+        buffers.uncut = [each.uncut or each.batch for each in chunks if each and self.original]
+        return buffers
 
     def _streamed(self, whole: Chunk) -> tuple[Events, Chunk]:
         rows = {row for each in self.shares for row in each.rows}

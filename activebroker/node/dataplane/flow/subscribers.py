@@ -23,10 +23,12 @@ from activebroker.matching import (
 )
 from activebroker.matching.key_set import Grants
 from activebroker.node.dataplane.flow.excerpt import Excerpt
+from activebroker.node.dataplane.flow.projector import PeerFields
 from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.protocol.flows import AcknowledgementWanted, FlowEnded, Mark, Skipped, StreamEnded
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets
+from predicate_extract.algebra.projection import Projection
 
 ENDED = 1 << 10  # bytes that a retained end of a stream counts for
 FEW = 2  # subscribers whose predicates are evaluated one by one, without the index
@@ -172,6 +174,7 @@ class OutFlow:
     sent_events: int = 0
     sent_bytes: int = 0
     sent_batches: int = 0
+    cut_bytes: int = 0  # of the fields that were left out
     tally: Tally = field(default_factory=Tally)  # its outlet's, which counts for all flows at once
     route: Route | None = None
     feeds_stage: bool = field(init=False)
@@ -226,6 +229,7 @@ class Subscribers(Indexed[str, Subscriber]):
     def __init__(self) -> None:
         super().__init__(_labels)
         self._audience: Audience | None = None  # made when it is first needed
+        self._fields: PeerFields | None = None  # likewise
         self._arrivals = itertools.count()
         self.version = self._told = 0  # it rises with each change
         self.grants: Grants = {}  # replaced as a whole, since a source's thread reads it
@@ -236,12 +240,25 @@ class Subscribers(Indexed[str, Subscriber]):
         self.version += 1
         if self._audience is not None:
             self._audience.add(name, subscriber.interest)
+        if self._fields is not None and subscriber.flow is not None:
+            self._fields.add(name, subscriber.flow.target, subscriber.interest.fields)
 
     def __delitem__(self, name: str) -> None:
         super().__delitem__(name)
         self.version += 1
         if self._audience is not None:
             self._audience.remove(name)
+        if self._fields is not None:
+            self._fields.remove(name)
+
+    def fields_at(self, node: str) -> Projection:
+        """The fields that those at a node need together."""
+        if self._fields is None:
+            self._fields = PeerFields()
+            for name, each in self.data.items():
+                if each.flow is not None:
+                    self._fields.add(name, each.flow.target, each.interest.fields)
+        return self._fields.of(node)
 
     def take_change(self) -> bool:
         """Whether they have changed since the last call."""

@@ -28,6 +28,7 @@ from activebroker.protocol import roles
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.specs import Cut, Offset, Offsets
 from activebroker.protocol.stage_spec import StageSpec
+from predicate_extract.algebra.projection import Projection
 
 Spans = tuple[tuple[str, Offset], ...]
 
@@ -85,10 +86,12 @@ class Operator:
 class Branch(Operator):
     """Passes progress on, too: the join below it needs that."""
 
-    def __init__(self, prefix: str) -> None:
-        self.prefix = prefix
+    def __init__(self, prefix: str, fields: Projection = None) -> None:
+        self.prefix, self._fields = prefix, fields
 
     def passed(self, item: Item) -> list[Item]:
+        if self._fields is not None and isinstance(item, Chunk) and not is_progress(item.batch):
+            item = Chunk(item.batch.within(self._fields), upto=item.upto)
         return [_renamed(item, self.prefix)]
 
 
@@ -232,7 +235,7 @@ def operator_for(spec: StageSpec) -> Operator:
         case roles.FilterRole():
             return Filter(spec, envelope)
         case roles.BranchRole(prefix):
-            return Branch(prefix)
+            return Branch(prefix, spec.fields)
         case roles.SequencerRole():
             return Sequencer()
         case roles.LogRole():

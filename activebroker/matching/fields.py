@@ -1,0 +1,38 @@
+"""The fields that predicates read, and unions of projections."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from itertools import takewhile
+
+from activebroker.core.limits import MAX_PROJECTION_LENGTH
+from activebroker.matching.items import is_content
+from predicate_extract import Call, Const, Field, Term
+from predicate_extract.algebra.projection import Path, Projection, of, union
+
+
+def united(projections: Iterable[Projection]) -> Projection:
+    """Their union. All fields if there is no projection, or if the union is too long."""
+    distinct = set(projections)
+    paths = union(*distinct) if distinct else None
+    length = sum(len(name) + 1 for path in paths or () for name in path)
+    return paths if length <= MAX_PROJECTION_LENGTH else None
+
+
+@lru_cache(maxsize=4096)
+def read_by(term: Term) -> Projection:
+    """The fields with which a term has the value that it has with all."""
+    paths: list[Path] = []
+    pending: list[tuple[Term, Path]] = [(term, ())]  # each with what is read of its value
+    while pending:
+        part, below = pending.pop()
+        match part:
+            case Field() if is_content(part):
+                names = takewhile(lambda step: isinstance(step, str), (*part.path, *below))
+                paths.append(tuple(map(str, names)))
+            case Call("get" | "item" | "contains", (owner, Const(str() as key), *others)):
+                pending += [(owner, (key, *below)), *((each, ()) for each in others)]
+            case _:
+                pending += ((each, ()) for each in part.operands())
+    return of(paths)
