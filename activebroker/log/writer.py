@@ -263,6 +263,7 @@ class Log:
     def _admit(self, batch: Batch) -> None:
         """Let events of a type in that is new here: a subtype, or another version."""
         own, type = self.type, batch.type
+        batch.require(None)
         if not type.is_a(own):
             as_own = self._registry.conform(batch.slice(0, 0), own).type
             if type.name == own.name or not as_own.is_a(own):

@@ -40,6 +40,7 @@ def counters(
                 waiting=len(flow.waiting),
                 sent_batches=flow.sent_batches,
                 stalled=flow.stalled,
+                selected_bytes=flow.sent_bytes + flow.cut_bytes,
             )
             for outlet in plane.outlets.values()
             for flow in outlet.flows.values()

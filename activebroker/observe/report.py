@@ -51,6 +51,7 @@ class Channel(msgspec.Struct, frozen=True):
     `asked` is the place where its filter was asked to run, `instead` why it is not there.
     `wants` is the predicate by which the parent sends it events, `why` the reason for it.
     `pushed_keys` describes the keys of tables that decide `in_table` there.
+    `fields` are those that it asks for, None for all.
 
     `owner` is the process that derived it, empty if that is gone; `runs_out_in`: seconds after
     which it ends if nobody takes it; `ended`: why it did, if no user closed it.
@@ -81,6 +82,7 @@ class Channel(msgspec.Struct, frozen=True):
     chosen: str = ""  # why, if the fabric has chosen that policy
     relays: list[RelayStatus] = []
     pushed_keys: str = ""
+    fields: tuple[str, ...] | None = None
 
 
 class Derivation(msgspec.Struct, frozen=True):
@@ -169,6 +171,7 @@ class Flow(msgspec.Struct, frozen=True):
     sent_batches: int = 0
     per_second: Rates | None = None
     stalled: bool = False
+    selected_bytes: int = 0  # of the sent events, before fields were left out
 
     port = former_field("inlet")
 

@@ -196,6 +196,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     member: str = ""  # the invited member whose subscription or filter it is
     aligns: bool = False  # the subscriber puts events in time order itself
     cuts: bool = False  # the subscriber partitions or reads tables, and needs each row's offset
+    partitions: bool = False  # it feeds a partitioner, which sends its events to other nodes
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

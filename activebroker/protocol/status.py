@@ -23,6 +23,7 @@ class FlowStatus(msgspec.Struct, frozen=True, gc=False):
     waiting: int  # batches without credit
     sent_batches: int = 0
     stalled: bool = False  # it has no credit, and its producer pauses
+    selected_bytes: int = 0  # of the sent events, with all fields that the outlet had
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -194,6 +195,7 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     exact: bool | None = None
     wants: str | None = None  # the predicate by which its parent sends it events
     why: str = ""  # it wants no less
+    fields: tuple[str, ...] | None = None  # that it asks for, unless these are all
     pushed_keys: str = ""  # of tables, by which its events are selected
     closed: bool = False
     ended: str = ""

@@ -62,6 +62,7 @@ class Flow:
             member=self.member,
             aligns=isinstance(made := self.inlet.makes, Derived) and bool(made.envelope.alignment),
             cuts=isinstance(made, Derived) and _cuts(made),
+            partitions=isinstance(made, Partitioner),
         )
 
 

@@ -14,7 +14,7 @@ from activebroker.directory.engine.changes import Attempt, Change, in_groups
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.logs.replays import WAITS, waits_for_consumer
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
-from activebroker.directory.model.demand import wants, why_no_less
+from activebroker.directory.model.demand import fields_sent, wants, why_no_less
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Partitioned, Sequencer, Sink
 from activebroker.directory.model.tree_shapes import Branch
@@ -179,6 +179,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
         wants=None if channel.closed else wants(channel),
+        fields=None if channel.closed else fields_sent(channel),
         why="" if channel.closed else why_no_less(channel),
         owner="" if channel.orphaned else channel.owner,
         right=channel.input_right,

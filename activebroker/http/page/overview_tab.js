@@ -84,6 +84,7 @@ function facts(node, edges, details) {
   const sum = (name) => whole(edges.reduce((total, each) => total + each[name], 0));
   return section("Details", table([
     ["Type", node.note],
+    ["Fields sent", details.fields && (details.fields.join(", ") || "none")],
     ["Processes", node.processes.join(", ")],
     ["Placed here", details.instead],
     node.kind === "consumer" && ["Subscriptions", whole(node.count)],

@@ -55,6 +55,7 @@ class Details(BaseModel):
     instead: str = Field(description="Why it is not at the place that was asked for.")
     own: list[str] = Field(description="Its own predicate, for each parent.")
     why: str = Field(description="Why it is sent no less.")
+    fields: tuple[str, ...] | None = Field(description="That it is sent; None for all.")
     key_groups: int
     cpu: float | None = Field(description="Cores.")
     state_bytes: int | None = Field(description="In the last checkpoint; None without one.")
@@ -168,6 +169,7 @@ def _details(vertex: Vertex) -> Details:
         instead=channel.instead if is_own else "",
         own=[text_of(hop.own or hop.wants) for hop in vertex.into],
         why=channel.why if is_own else "",
+        fields=channel.fields if is_own else None,
         key_groups=len(channel.branches) if channel.role == MERGER else 0,
         cpu=vertex.cpu,
         state_bytes=sum(states) if states else None,

@@ -1,4 +1,4 @@
-"""Cuts batches to the fields that another node needs, as they leave. What is retained is not cut."""
+"""Cuts batches to the fields that another node needs, as they leave."""
 
 from __future__ import annotations
 
@@ -52,16 +52,19 @@ class Projector:
 
     def __init__(self) -> None:
         self._types: set[str] = set()  # that it has made: peers remember each for good
-        # Until they are sent, so that flows still share their chunks.
-        self.recent: dict[tuple[int, Projection], tuple[Chunk, Chunk]] = {}
+        self.recent: dict[tuple[int, Projection], tuple[Chunk, Chunk]] = {}  # until they are sent
+
+    def shared(self, chunk: Chunk, fields: Projection) -> Chunk:
+        """`cut`, with one result for all flows: equal chunks are then sent once."""
+        if (key := (id(chunk), fields)) not in self.recent:
+            self.recent[key] = chunk, self.cut(chunk, fields)
+        return self.recent[key][1]
 
     def cut(self, chunk: Chunk, fields: Projection) -> Chunk:
         """A chunk that lacks one of the fields stays as it is: its receiver reports that."""
         batch = chunk.batch
         if fields is None or is_progress(batch):
             return chunk
-        if known := self.recent.get((id(chunk), fields)):
-            return known[1]
         type = batch.type.project(fields)
         has_room = type.fingerprint in self._types or len(self._types) < MAX_PROJECTIONS
         if type == batch.type or not (has_room and batch.type.has(fields)):
@@ -69,7 +72,6 @@ class Projector:
         self._types.add(type.fingerprint)
         made = structs.replace(chunk, batch=batch.project(fields), _buffers=None, uncut=batch)
         made.nbytes = made.batch.nbytes
-        self.recent[id(chunk), fields] = chunk, made
         return made
 
 

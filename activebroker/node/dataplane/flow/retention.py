@@ -91,11 +91,16 @@ class Retention(FlowControl):
                 self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
 
     def _cut(self, subscriber: Subscriber, chunk: Chunk) -> Chunk:
-        """A chunk with the fields that a subscriber's node needs. Within a node it stays whole."""
+        """A chunk with the fields that a subscriber's node needs."""
         flow = subscriber.flow
-        if flow is None or flow.target == flow.spec.source or self.projector is None:
+        if flow is None or self.projector is None:
             return chunk
-        cut = self.projector.cut(chunk, self.subscribers.fields_at(flow.target))
+        if flow.target != flow.spec.source:
+            cut = self.projector.shared(chunk, self.subscribers.fields_at(flow.target))
+        elif flow.spec.partitions:  # else it saves nothing within a node
+            cut = self.projector.cut(chunk, subscriber.interest.fields)
+        else:
+            return chunk
         before, step = flow.cut_bytes, MAX_RETAINED_BYTES // 4
         flow.cut_bytes += chunk.nbytes - cut.nbytes
         # Its checkpoints are due by the bytes that it gets, and many more are retained.
