@@ -18,12 +18,11 @@ from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, a
 from activebroker.fabric.requests import consumer_groups
 from activebroker.fabric.requests.derivation import Wanted
 from activebroker.fabric.requests.publish_once import NumberedBatch
-from activebroker.fabric.requests.since import Since, place, wanted
+from activebroker.fabric.requests.since import Since, fields_of, place, wanted
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier, check_keep
 from activebroker.io import Sink, Source
-from activebroker.matching import EVERYTHING
 from activebroker.node.group_member import EVERY, Options
 from activebroker.protocol.requests import (
     OpenSupplier,
@@ -159,6 +158,7 @@ class Endpoints(Generic[T]):
         until: int | None = None,
         follow: bool = True,
         where: Predicate | str | None = None,
+        fields: Sequence[str] | None = None,
         name: str | None = None,
         key: str | Sequence[str] | None = None,
         commit_every: float | None = EVERY,
@@ -177,7 +177,10 @@ class Endpoints(Generic[T]):
 
         With `where`, a predicate or a string, events for which it is false stay at their supplier,
         or at the log's broker. Those for which it raises, as `price > 100` does for None, come.
-        It does not hold for a channel to which the subscription switches.
+
+        With `fields`, such as `["id", "user.name"]`, contents and batches have only these fields.
+        To read another attribute raises FieldNotSent. `where` and `key` may use any field. Neither
+        `where` nor `fields` holds for a channel to which the subscription switches.
 
         With a `name`, the subscription reads the channel's log from where that name has committed;
         `since` counts only the first time. Subscriptions with one name are a consumer group: they
@@ -208,19 +211,20 @@ class Endpoints(Generic[T]):
         if until is None and not follow:
             until = self.positions().stop
             start = None if start is None else structs.replace(start, until=until)
-        interest = EVERYTHING if where is None else wanted(where, self.type)
+        projection = fields_of(fields, self.type)
+        interest = wanted(where, self.type, projection)
         policy = SlowPolicy(when_slow, keep, patience, on_gap)
         if callback is not None:
             check_callback(callback)
         membership = self._membership
         if name is not None:
             options = Options(interest, until, commit_every, patience)
-            shared = consumer_groups.join(self, name, key, since, options, policy)
+            shared = consumer_groups.join(self, name, key, since, options, policy, projection)
             return membership.objects.remember(
                 NamedSubscription(membership, self, shared, callback, timeout)
             )
         inlet = membership.new_inlet()
-        events = EventQueue(self.name, self.type, policy, start, interest)
+        events = EventQueue(self.name, self.type, policy, start, interest, projection)
 
         def subscribe() -> Subscription:
             membership.open_inlet(inlet, events)

@@ -25,7 +25,7 @@ from activebroker.events import Batch
 from activebroker.fabric import Channel, Fabric
 from activebroker.fabric.requests import consumer_groups
 from activebroker.fabric.requests.conditions import url_where_of
-from activebroker.fabric.requests.since import since_of
+from activebroker.fabric.requests.since import FIELDS_HELP, names_in, since_of
 from activebroker.http.messages import Message, failure, notice
 from activebroker.http.outbox import outbox_of
 from activebroker.http.typed import typed_channel
@@ -42,6 +42,7 @@ class Wanted(BaseModel):
     where: str | None = Field(
         None, description="A predicate, such as cents > 100. Other events stay at their supplier."
     )
+    fields: str | None = Field(None, description=FIELDS_HELP)
     since: str | None = Field(
         None,
         description="A position in the log (0: all that is left), or an ISO 8601 timestamp.",
@@ -86,6 +87,7 @@ class Subscriber:
         drops = self.start is None and wanted.when_slow != "block"
         self._subscription = opened.subscribe(
             where=where,
+            fields=names_in(wanted.fields),
             since=self.start,
             follow=wanted.follow,
             when_slow="drop_oldest" if drops else "block",

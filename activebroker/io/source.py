@@ -11,6 +11,7 @@ from typing import Any
 from activebroker.io.connector import Connector, Context
 from activebroker.records.block import Block
 from predicate_extract import Predicate
+from predicate_extract.algebra.projection import Projection
 
 Position = Any  # plain data: None, numbers, strings, bytes, and lists and dicts of these
 
@@ -76,6 +77,16 @@ class Source(Connector, ABC):
 
     def remove(self) -> None:
         """The open source is being closed permanently: delete what the server keeps for it."""
+
+
+class ColumnarSource(Source, ABC):
+    """A source that can leave columns unread. Only one that is exactly once is asked to: it reads
+    them again if a subscriber comes that needs more."""
+
+    _fields: Projection = None
+
+    def want_fields(self, fields: Projection) -> None:
+        self._fields = fields
 
 
 class MeasurableSource(Source, ABC):

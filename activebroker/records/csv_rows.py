@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core.errors import shortened
+from activebroker.events import EventType
 from activebroker.events.columns.json_text import dumps
 from activebroker.records import spans
 from activebroker.records.block import BadRecord
@@ -35,8 +36,17 @@ from activebroker.records.decoding import Parsed, Part
 from activebroker.records.options import ReadOptions, listed
 from activebroker.records.plain import json_text
 from activebroker.records.spans import Ints, cut
-from activebroker.records.target import MISSING, UNREADABLE, Target, Unfit, Values, resumed
+from activebroker.records.target import (
+    MISSING,
+    UNREADABLE,
+    Target,
+    Unfit,
+    Values,
+    parsed_type,
+    resumed,
+)
 from activebroker.records.verbatim import FORMULA, SHORT, digits_of, entry
+from predicate_extract.algebra.projection import Projection
 
 _SAMPLE = 300  # distinct cells of a column, from which its style is learned
 _SPACE = b" \t"
@@ -91,6 +101,9 @@ class CsvRows(Parsed):
     @property
     def cells(self) -> int:
         return len(self.rows) * len(self.keys)
+
+    def type_for(self, type: EventType, fields: Projection) -> EventType:
+        return parsed_type(type, fields)
 
     def _unusual(self) -> spans.Bools:
         """The rows that need a look: they may be no records."""
@@ -243,6 +256,7 @@ class CsvRows(Parsed):
             self._readers[target] = {
                 key: (at, lambda raw, read=read: read(self._cell(raw)))  # type: ignore[misc]
                 for key, (at, read) in readers.items()
+                if target is None or not target.skips(key)
             }
         return self._readers[target]
 
@@ -252,7 +266,7 @@ class CsvRows(Parsed):
         alike: dict[str, list[int]] = {}
         for at, name in enumerate(names):
             exact.setdefault(name, []).append(at)
-            if name not in target.names:
+            if name not in target.all_keys:
                 alike.setdefault(folded(name), []).append(at)
         readers = {}
         for name, key in target.keys.items():
@@ -293,7 +307,13 @@ class CsvRows(Parsed):
     def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
         if not target.is_json:
             return super()._quickly(target, places, parts)
-        values = {key: self._with_digits(at, places) for at, key in enumerate(self.keys)}
+        values = {
+            key: self._with_digits(at, places)
+            for at, key in enumerate(self.keys)
+            if not target.skips(key)
+        }
+        if not values:
+            return places
         columns = [
             each.spread(np.fromiter(each.items, object)).tolist() for each in values.values()
         ]

@@ -21,8 +21,9 @@ from activebroker.records.inferred import CELLS, TEXT
 from activebroker.records.pacing import PACING
 from activebroker.records.pushdown import Judge, judge_of
 from activebroker.records.spans import NO_ROWS, Bools, Ints
-from activebroker.records.target import Target, Unfit, Values, target_of
+from activebroker.records.target import Target, Unfit, Values, parsed_type, target_of
 from predicate_extract import FALSE, Predicate
+from predicate_extract.algebra.projection import Projection
 
 _FEW = 4  # records, which are quicker one by one
 _MANY = 2048  # records, whose values stay in the processor's cache
@@ -65,6 +66,10 @@ class Parsed(Block):
         if self.faults:
             bad = sorted([*bad, *self.faults], key=lambda each: each.row)
         return Decoded(self.rows[places], columns, bad, len(self.rows) + len(self.faults))
+
+    def type_for(self, type: EventType, fields: Projection) -> EventType | None:
+        """The type to `decode` as, if only these fields are needed; None if some were not read."""
+        return type if type.untyped else parsed_type(type, fields)
 
     def sample(self, most: int) -> list[Mapping[str, Any]]:
         """Up to so many of the records that can be read, evenly spread, as they are untyped."""

@@ -22,6 +22,7 @@ import numpy as np
 from activebroker.core.errors import EventTypeError
 from activebroker.events.columns.json_text import dumps, loads
 from activebroker.events.columns.kinds import shown
+from activebroker.events.columns.partial import Partial
 from activebroker.events.match import Match
 from activebroker.records.inferred import CELLS, TEXT, Inferred, keys_of
 from activebroker.records.nanoseconds import exact
@@ -125,6 +126,8 @@ def _object(value: Any) -> dict[str, Any]:
 
 def output_keys(cls: type) -> Mapping[str, str]:
     """The key of each field in JSON that is written. Raises `Unfit` for a class without fields."""
+    if issubclass(cls, Partial):
+        return {n: key for n, key in output_keys(cls.__whole__).items() if n not in cls.__absent__}
     if issubclass(cls, Inferred) and cls.__shape__["csv"]:
         return {name: name for name in keys_of(cls)}
     with suppress(EventTypeError):

@@ -54,7 +54,7 @@ def event_columns(batch: pa.RecordBatch, type: EventType) -> tuple[list[pa.Array
     target = target_of(type)
     unfit: dict[int, str] = {}
     given = {field.name: (field, batch.column(at)) for at, field in enumerate(batch.schema)}
-    for key in given.keys() - target.names.keys():
+    for key in given.keys() - target.names.keys() if type.projection is None else ():
         rows = np.flatnonzero(given[key][1].is_valid().to_numpy(zero_copy_only=False)).tolist()
         unfit |= dict.fromkeys(rows, f"the type has no field for the column {key!r}")
     absent: Column = pa.field("", pa.null()), pa.nulls(len(batch))
@@ -107,7 +107,7 @@ def table_of(columns: Sequence[pa.Array], type: EventType) -> pa.RecordBatch:
 
 
 def _twins(type: EventType) -> dict[str, str]:
-    return dict(shape_of(type.cls)["twins"])
+    return dict(shape_of(type.whole.cls)["twins"])
 
 
 def _by_key(

@@ -31,10 +31,12 @@ from activebroker.records.target import (
     Target,
     Unfit,
     Values,
+    parsed_type,
     resumed,
     target_of,
 )
 from predicate_extract import Predicate
+from predicate_extract.algebra.projection import Projection, covers
 from predicate_extract.backends.columns import mask
 
 log = logging.getLogger(__name__)
@@ -100,10 +102,10 @@ class Mappings(Parsed):
 
 
 class Columns(Parsed):
-    """Records as the rows of a table."""
+    """Records as the rows of a table, which may have only the columns for some `fields`."""
 
-    def __init__(self, batch: pa.RecordBatch) -> None:
-        self.batch = batch
+    def __init__(self, batch: pa.RecordBatch, fields: Projection = None) -> None:
+        self.batch, self._fields = batch, fields
         self._views: dict[bool, list[pa.Array]] = {}
         self._names: list[str] = batch.schema.names
         self._stored: dict[Target | None, dict[int, list[Any] | None]] = {}
@@ -127,6 +129,10 @@ class Columns(Parsed):
         keep = mask(wanted, table).keep
         kept = table if keep.all() else table.filter(pa.array(keep))
         return Decoded(rows[keep], kept.columns, bad, len(self))
+
+    def type_for(self, type: EventType, fields: Projection) -> EventType | None:
+        parsed = parsed_type(type, fields)
+        return parsed if covers(self._fields, parsed.projection) else None
 
     def _report_rounding(self, target: Target) -> None:
         twins = getattr(target.type.cls, "__shape__", {}).get("twins", {})
@@ -237,6 +243,8 @@ def column_names(type: EventType, available: Iterable[str]) -> list[str]:
 
 
 def _needs(target: Target, column: str) -> bool:
+    if target.skips(column):
+        return False
     return column in target.names or not target.columnar or target.inferred
 
 

@@ -14,12 +14,14 @@ import pyarrow as pa
 from activebroker.events import JSON, EventType, Misfit
 from activebroker.events.columns.generated import ABSENT
 from activebroker.events.columns.kinds import Kind, Origin
+from activebroker.events.columns.partial import PartialJson
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Decimals
 from activebroker.events.columns.values import Either
 from activebroker.records.inferred import CELLS, TEXT, Inferred, Shape, keys_of, renamed, shape_of
 from activebroker.records.natives import native_classes, native_column, native_values
 from activebroker.records.spans import Bools, Ints, marked
+from predicate_extract.algebra.projection import Projection
 
 MISSING: Any = msgspec.UNSET  # in the place of a value: the record lacks the key
 UNREADABLE: Any = object()  # in the place of a value: only the whole record can tell
@@ -56,17 +58,19 @@ class Target:
 
     def __init__(self, type: EventType) -> None:
         self.type = type
-        cls, codec = type.cls, type.codec
+        cls, codec = type.whole.cls, type.codec
         self.kinds: Mapping[str, Kind] = codec.fields if isinstance(codec, Record) else {}
         self.inferred = issubclass(cls, Inferred)
         self.keeps_text = self.inferred and TEXT in self.kinds
         self.shape: Shape = shape_of(cls) if self.inferred else {}
         self.annotations = {name: of for name, _, of in self.shape.get("fields", ())}
         self.keeps_cells = self.inferred and CELLS in self.kinds
-        self.closed = self.inferred and self.shape["closed"]
+        self.closed = self.inferred and self.shape["closed"] and type.projection is None
         self.has_twins = bool(self.shape.get("twins"))  # see `nanoseconds`
-        self.is_json = type == JSON
-        self.keys = {} if type.untyped else keys_of(cls)
+        self.is_json = type.whole == JSON
+        keys = {} if type.untyped else keys_of(cls)
+        self.keys = {name: key for name, key in keys.items() if name in self.kinds}
+        self.all_keys = set(keys.values())  # also of the fields that a projection leaves out
         self.names = {key: name for name, key in self.keys.items()}
         self.decimal_keys = {k for name, k in self.keys.items() if _has_decimals(self.kinds[name])}
         self.raw = self.keys if self.inferred else dict(type.raw_fields)
@@ -77,6 +81,12 @@ class Target:
         self.columnar &= not self.has_twins
         reads_record = model is not None and model.reads_record
         self.parsing = {name for name, f in self._declared.items() if f.parses or reads_record}
+
+    def skips(self, key: str) -> bool:
+        """Whether the type is a projection that has no use for this key."""
+        if isinstance(codec := self.type.codec, PartialJson):
+            return codec.wanted[key] is False
+        return self.type.projection is not None and key not in self.names
 
     def requires(self, key: str) -> bool:
         """Whether a record without this key is bad."""
@@ -93,7 +103,9 @@ class Target:
             return record
         try:
             if self.inferred:
-                record = {**renamed(self.type.cls, record), TEXT: text, CELLS: text}
+                if self.type.projection is not None:
+                    record = {key: record[key] for key in self.names if key in record}
+                record = {**renamed(self.type.whole.cls, record), TEXT: text, CELLS: text}
             return self.type.convert(record)
         except Misfit as misfit:
             raise self.unfit(misfit) from None
@@ -174,6 +186,18 @@ class Target:
                 return UNREADABLE
 
         return convert
+
+
+def parsed_type(type: EventType, fields: Projection) -> EventType:
+    """The type as which records are parsed if only these fields are needed. It has all that lies
+    below a top-level field, and all fields if a constructor or validator may read them."""
+    target = target_of(type)
+    if fields is None or not (target.columnar or target.is_json):
+        return type
+    names = {path[0].partition(".")[0] for path in fields}
+    if not target.is_json and names.isdisjoint(target.keys):
+        names.update(type.field_names[:1])  # a table without columns has no rows
+    return type if names & {TEXT, CELLS} else type.project(tuple((e,) for e in sorted(names)))
 
 
 def target_of(type: EventType) -> Target:

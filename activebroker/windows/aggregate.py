@@ -28,7 +28,14 @@ from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.pickling.identity import is_equal
 from activebroker.filters.shipping.filter_spec import event_type_of
 from activebroker.filters.shipping.projection import Reads, of_function
-from activebroker.windows.condition import Condition, analysis_of, as_part_of, extraction_of, stored
+from activebroker.windows.condition import (
+    Condition,
+    analysis_of,
+    as_part_of,
+    exact_predicate,
+    extraction_of,
+    stored,
+)
 from activebroker.windows.evaluation import Aggregation, BoundAggregate
 from activebroker.windows.fields import Field
 from activebroker.windows.functions import Collect, Count, Fold, Function
@@ -37,8 +44,10 @@ from activebroker.windows.output import result_class
 from activebroker.windows.partial import HASH, PaneMerger, Panes, has_plain_keys, partial_columns
 from activebroker.windows.shapes import Session, Shape
 from predicate_extract import Extraction
+from predicate_extract.algebra.projection import Projection, union
 
 MAX_OPEN = 5_000_000
+_EARLIER = 8  # versions of `where` under which events may still wait
 _OPTIONS = "key", "time", "lateness", "where", "partial", "max_open"
 
 
@@ -75,7 +84,8 @@ class Aggregate(Operator):
     _analysis: tuple[str, bool] | None = None  # of `where`: its predicate, and if that is exact
     # `Lineage.parts`, after an upgrade. It is the channel's, so `derive` does not compare it.
     _history: Added | None = None
-    __not_identity__ = ("_history",)
+    _earlier: tuple[str, ...] = ()  # the same holds for these; see `Condition`
+    __not_identity__ = ("_earlier", "_history")
 
     def __init__(self, window: Shape, /, **arguments: Any) -> None:
         if not isinstance(window, Shape):
@@ -163,6 +173,9 @@ class Aggregate(Operator):
         made = copy.copy(self)
         made._history = {name: added for name, added in parts.items() if name in self.aggregates}
         made._history |= {name: number for name in self.aggregates if name not in parts}
+        if self.where is not None:
+            last = exact_predicate(old.where, old._analysis, next(iter(inputs.values())))
+            made._earlier = tuple(dict.fromkeys([last, *old._earlier]))[:_EARLIER] if last else ()
         return made
 
     def _conflict(self, old: Any) -> str:
@@ -199,7 +212,15 @@ class Aggregate(Operator):
         folds = [each for each in functions if isinstance(each, Fold)]
         code = [] if self.where is None else [extraction_of(self.where, type_, True)]
         code += [of_function(partial(e.step, None), type_) for e in folds if e.field is None]
-        return Reads([*self._named_fields(parent), self.time_field(parent)], code, not folds)
+        # Users' code may raise, and its next version may read other fields of events that wait.
+        is_built_in = not (folds or key_function_of(self, parent)) and all(e.exact for e in code)
+        return Reads([*self._named_fields(parent), self.time_field(parent)], code, is_built_in)
+
+    def _needs_of_waiting(self, type_: EventType) -> Projection:
+        code = [of_function(key.function, type_)] if (key := key_function_of(self, "")) else []
+        if self.where is not None and not self._earlier:
+            code.append(extraction_of(self.where, type_, True))
+        return union(*(each.used for each in code))
 
     def describe(self) -> str:
         by = f" by {plain_key(self.key)}" if self.key else ""
@@ -249,7 +270,7 @@ class Aggregate(Operator):
             return None
         analysis = self._analysis or self.prepared(context.inputs)._analysis
         assert analysis is not None
-        return Condition(self.where, *analysis, binding.type, context.results)
+        return Condition(self.where, *analysis, binding.type, context.results, self._earlier)
 
 
 class Half(Operator):
@@ -321,6 +342,9 @@ class PartialAggregate(Half):
         if "merged_at" in vars(old):  # by which `derive` finds a kept channel without a name
             vars(made)["merged_at"] = vars(old)["merged_at"]
         return made
+
+    def _needs_of_waiting(self, type_: EventType) -> Projection:
+        return self.whole._needs_of_waiting(type_)
 
     def _named_fields(self, parent: str) -> tuple[str, ...]:
         return self.whole._named_fields(parent)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
-from activebroker.core.errors import InvalidFilter, InvalidOption
+from activebroker.core.errors import FieldNotSent, InvalidFilter, InvalidOption, UnknownField
 from activebroker.events import Batch, Event, EventType
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.operator import Results
@@ -24,8 +24,9 @@ from activebroker.matching.conditions import as_in_sql
 from activebroker.matching.interest import written
 from activebroker.matching.items import with_fields, with_items
 from activebroker.matching.operands import Columns
-from predicate_extract import Extraction, Predicate, PredicateError
+from predicate_extract import TRUE, Extraction, Predicate, PredicateError
 from predicate_extract.algebra.header import reader
+from predicate_extract.algebra.projection import read_by
 
 Test = Callable[[Any], object] | str  # a function of the content, or a predicate as JSON
 
@@ -64,6 +65,19 @@ def analysis_of(where: Test, type_: EventType) -> tuple[str, bool]:
     return found.predicate.to_json(), found.exact
 
 
+def exact_predicate(
+    where: Test | None, analysis: tuple[str, bool] | None, type_: EventType
+) -> str | None:
+    """The predicate that decides as this option does, if there is one."""
+    if where is None:
+        return TRUE.to_json()
+    if not isinstance(where, str):
+        return analysis[0] if analysis and analysis[1] else None
+    with suppress(InvalidFilter, UnknownField):
+        return _meant(where, type_).to_json()
+    return None
+
+
 def _meant(where: str, type_: EventType) -> Predicate:
     try:
         return as_in_sql(with_fields(Predicate.from_json(where), type_, header=True), type_)
@@ -87,7 +101,11 @@ def as_part_of(name: str, found: Extraction) -> Extraction:
 
 
 class Condition:
-    """Decides on columns as far as the predicate is exact, and in Python for the other rows."""
+    """Decides on columns as far as the predicate is exact, and in Python for the other rows.
+
+    An event from before an upgrade may lack a field of `where`. The first of the `earlier`
+    predicates whose fields it has decides then.
+    """
 
     def __init__(
         self,
@@ -96,12 +114,17 @@ class Condition:
         exact: bool,
         type_: EventType,
         results: Results | None = None,
+        earlier: Sequence[str] = (),
     ) -> None:
         self._where, self._type, self._results = where, type_, results
         self._predicate, self._exact = Predicate.from_json(predicate), exact
-        if isinstance(where, str):
+        if isinstance(where, str) and where:
             with suppress(InvalidFilter):  # a stored filter may have a constant that cannot fit
                 self._predicate = _meant(where, type_)
+        self._needs = read_by(self._predicate)
+        self._earlier = (
+            Condition("", earlier[0], True, type_, None, earlier[1:]) if earlier else None
+        )
 
     def select(self, events: Ordered) -> Ints | None:
         """The indices of the events that count; None if all do. Those that raise are lost."""
@@ -119,7 +142,10 @@ class Condition:
 
     def mask(self, batch: Batch, start: int, errors: dict[int, BaseException]) -> Mask:
         """The rows that count. Those that raise are added to `errors`, numbered from `start`."""
-        if self._type.untyped or isinstance(batch, SmallBatch):
+        lacks = not batch.type.has(self._needs)
+        if lacks and self._earlier is not None:
+            return self._earlier.mask(batch, start, errors)
+        if lacks or self._type.untyped or isinstance(batch, SmallBatch):
             chosen, unsure = np.zeros(len(batch), np.bool_), list(range(len(batch)))
         else:
             found = Columns(batch).mask(self._predicate)
@@ -132,10 +158,18 @@ class Condition:
             errors[start + unsure.pop(each.row)] = each.error
         for row, event in zip(unsure, readable, strict=True):
             try:
-                chosen[row] = self._holds(event)
+                chosen[row] = self._counts(event)
             except BaseException as error:  # noqa: BLE001 - user code
                 errors[start + row] = error
         return chosen
+
+    def _counts(self, event: Event[Any]) -> bool:
+        try:
+            return self._holds(event)
+        except FieldNotSent:
+            if self._earlier is None:
+                raise
+            return self._earlier._counts(event)
 
     def _holds(self, event: Event[Any]) -> bool:
         if isinstance(self._where, str):

@@ -27,6 +27,8 @@ from activebroker.fabric.requests import conditions, since
 from activebroker.matching.operands import Objects
 from activebroker.records import json_events, json_messages
 from predicate_extract import Predicate
+from predicate_extract.algebra import projection
+from predicate_extract.algebra.projection import Projection
 
 LOOK_UP = 0.2  # seconds between two looks at the reader, while no event comes
 SHOWN = 10  # events that cannot be printed
@@ -36,6 +38,7 @@ def sub(
     address: Address,
     channel: Annotated[str, typer.Argument(help="The channel to read.")],
     where: Annotated[str | None, typer.Option(metavar="TEXT", help=conditions.HELP)] = None,
+    fields: Annotated[str | None, typer.Option(metavar="NAMES", help=since.FIELDS_HELP)] = None,
     start: Annotated[
         str | None,
         typer.Option(
@@ -66,11 +69,13 @@ def sub(
         with suppress(KeyboardInterrupt), take_part("sub", address, key) as fabric:
             opened = open_channel(fabric, channel, event_type)
             wanted = None if where is None else conditions.where_of(where, opened.type)
-            with opened.subscribe(where=wanted, since=first, follow=follow) as events:
+            shown = since.fields_of(since.names_in(fields), opened.type)
+            sent = projection.text(since.wanted(wanted, opened.type, shown).fields)
+            with opened.subscribe(where=wanted, fields=sent, since=first, follow=follow) as events:
                 if not quiet:
                     note(f"Subscribed to {channel}.")
                 for batch in _batches(events):
-                    printer.print(batch, wanted)
+                    printer.print(batch, wanted, shown)
                     if printer.left == 0:
                         break
     except BrokenPipeError:
@@ -97,9 +102,10 @@ class _Printer:
         self.lost = 0
         self._headers = headers
 
-    def print(self, batch: Batch, wanted: Predicate | None) -> None:
+    def print(self, batch: Batch, wanted: Predicate | None, shown: Projection) -> None:
         # A subscription also gets the events on which its predicate raises.
         answers = None if wanted is None else Objects(batch).answers(wanted)
+        batch = batch.project(shown)
         lines: list[bytes] = []
         for row, text in enumerate((json_events if self._headers else json_messages)(batch)):
             if len(lines) == self.left:

@@ -18,11 +18,12 @@ from activebroker.io import Context, Position, Records, Url
 from activebroker.io.driver.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
 from activebroker.io.files.finisher import FinalSource
 from activebroker.io.schemes import source_at
-from activebroker.io.source import MeasurableSource
+from activebroker.io.source import ColumnarSource, MeasurableSource
 from activebroker.io.url import BUCKETS, FILE, POSTGRESQL, BuiltInUrl
 from activebroker.records.inferred import keys_of
 from predicate_extract import TRUE, Field, Predicate
 from predicate_extract.algebra.header import HEADER
+from predicate_extract.algebra.projection import Projection
 from predicate_extract.algebra.substitution import substituted
 
 _UNKNOWN = Field(
@@ -30,7 +31,7 @@ _UNKNOWN = Field(
 )  # no dict has it: a condition on it raises, and so leaves nothing out
 
 
-class Input(MeasurableSource):
+class Input(MeasurableSource, ColumnarSource):
     """Stands before a source. What was sampled of a pipe or a server is kept, unacknowledged, and
     comes first; a file is simply read again.
 
@@ -137,6 +138,11 @@ class Input(MeasurableSource):
 
     def want(self, predicate: Predicate) -> None:
         self.inner.want(predicate if self._type is None else _on_json(predicate, self._type))
+
+    def want_fields(self, fields: Projection) -> None:
+        # For `--bad-records`, all fields are checked.
+        if isinstance(self.inner, ColumnarSource) and not (self.bad_records or self._type):
+            self.inner.want_fields(fields)
 
     def read(self, timeout: float) -> Sequence[Records] | None:
         self.is_supplying.set()

@@ -18,6 +18,7 @@ from activebroker.protocol.requests import Subscribe, Unsubscribe
 from activebroker.protocol.specs import KEY_FIELDS
 from activebroker.runtime import EventQueue, SlowPolicy
 from activebroker.runtime.consume.group_queue import GroupQueue
+from predicate_extract.algebra.projection import Projection
 
 
 class Logged(Protocol):
@@ -37,6 +38,7 @@ def join(
     since: Since | None,
     options: Options,
     policy: SlowPolicy,
+    projection: Projection,
 ) -> GroupQueue:
     """Become a member of a group, which begins at `since` if it is new."""
     membership, fields, every = channel._membership, _fields(key), options.commit_every
@@ -50,6 +52,7 @@ def join(
     log, record = _opened(channel, name, fields, since)
     member = GroupMember(log, name, record, options, membership.new_inlet)
     events = GroupQueue(member, channel.type, policy, options.interest)
+    events.fields = projection
     try:
         membership.join_group(events)
         events.wait_ready(ASSIGNMENT_TIMEOUT)

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
 
+from msgspec import structs
+
 from activebroker.core.errors import InvalidOption, InvalidSubscription, shortened
-from activebroker.events import EventType
+from activebroker.events import ANY, EventType, sketch
+from activebroker.events.paths import path_of
 from activebroker.matching import Interest
 from activebroker.matching.assumptions import assumed
 from activebroker.matching.interest import written
 from activebroker.matching.items import with_fields, with_items
 from activebroker.protocol.specs import Since as Place
 from predicate_extract import Predicate, PredicateFormatError, PredicateTooLarge
+from predicate_extract.algebra import projection
+from predicate_extract.algebra.projection import Projection
 from predicate_extract.algebra.wire import to_limited_json
 
 Since = int | datetime | Mapping[str, int]
+FIELDS_HELP = "Only these fields, as in id,user.name. The others are not sent."
 HELP = "A position in the log (0: all that is left), or a timestamp such as 2026-11-30T08:00Z"
 
 
@@ -71,10 +77,38 @@ def predicate_of(where: Predicate | str, type: EventType) -> Predicate:
     return with_fields(predicate, type)
 
 
-def wanted(where: Predicate | str, type: EventType) -> Interest:
-    """The predicate of a consumer that has this version of the type."""
+def fields_of(fields: Collection[str] | None, type: EventType) -> Projection:
+    """The fields that a consumer means. Raises InvalidSubscription and UnknownField."""
+    if fields is None or fields == "all":
+        return None
+    is_list = isinstance(fields, Collection) and not isinstance(fields, str)
+    if not is_list or not all(isinstance(each, str) and each for each in fields):
+        raise InvalidSubscription(
+            f'fields is a list of names, such as ["id", "user.name"]; got {sketch(fields)}.'
+        )
+    if type is ANY:
+        raise InvalidSubscription(
+            "The events of a channel without a type are sent whole: leave out fields, or give the "
+            "channel a class or Json."
+        )
+    names = [".".join(path) for each in fields for path in projection.parse([each]) or ()]
+    return projection.union(*(path_of(type, e, "The subscription").projection for e in names))
+
+
+def names_in(text: str | None) -> list[str] | None:
+    """Fields as people type them."""
+    return None if text is None else [each.strip() for each in text.split(",")]
+
+
+def wanted(where: Predicate | str | None, type: EventType, fields: Projection = None) -> Interest:
+    """The interest of a consumer that has this version of the type. It includes the fields of the
+    predicate, which the consumer may have to evaluate itself."""
+    if where is None:
+        return Interest(fields=fields)
     predicate = with_items(predicate_of(where, type), type)
-    return Interest(predicate.to_json(), assumes=assumed(predicate, type.schema, members=False))
+    assumes = assumed(predicate, type.schema, members=False)
+    own = Interest(predicate.to_json(), assumes=assumes, fields=fields)
+    return own if fields is None else structs.replace(own, fields=own.needs)
 
 
 def _nanoseconds(time: datetime) -> int:

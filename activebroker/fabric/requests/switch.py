@@ -114,4 +114,4 @@ class SwitchRequest:
         with self._lock:
             new = self._source = self._asked.pop(inlet)
             self._queue.inlet, self._queue.channel, self._queue.type = inlet, new.name, new.type
-            self._queue.interest = EVERYTHING
+            self._queue.interest, self._queue.fields = EVERYTHING, None

@@ -23,6 +23,7 @@ from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.filters.filter import FIFOFilter
 from predicate_extract import TRUE, Extraction
+from predicate_extract.algebra.projection import Projection
 
 # One field, several, a function of the content, or none: all events have the same key.
 Key = str | Sequence[str] | Callable[[Any], object] | None
@@ -164,6 +165,10 @@ class Operator(FIFOFilter[Any]):
     def _added(self) -> Added:
         """The parts of its state that users name; see `Lineage.parts`."""
         return {}
+
+    def _needs_of_waiting(self, type_: EventType) -> Projection:
+        """The fields without which it cannot take events that were sent to the version before."""
+        return ()
 
     def _conflict(self, old: Any) -> str:
         """Why it cannot continue the state of the version before; empty if it can."""

@@ -150,6 +150,14 @@ def _with_parts(
                 f"first, and then upgrade them. {error}"
             ) from error
     new = new._after(old, inputs, dict(spec.lineage.parts) or old._added(), spec.lineage.number)
+    if running.projection is not None and "" in inputs and not new._conflict(old):
+        needs = new._needs_of_waiting(inputs[""])
+        if not inputs[""].project(running.projection).has(needs):
+            raise InvalidFilter(
+                f"The key or where of the new {spec.name} reads fields that the events which wait "
+                'for the watermark lack. Upgrade the present code with fields="all" first, and '
+                "repeat this call when the watermark has passed those events."
+            )
     lineage = structs.replace(spec.lineage, parts=tuple(new._added().items()))
     return replace(spec, instance=new, lineage=lineage), new._conflict(old) if lineage.parts else ""
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, Closed
 from activebroker.core.timeouts import SOURCE_STOP_TIMEOUT
+from activebroker.events import EventType
 from activebroker.io.connector import Context
 from activebroker.io.driver.backlog import Backlog
 from activebroker.io.driver.committer import Committer
@@ -26,15 +27,18 @@ from activebroker.io.driver.numbered import Numbered, paced_of, predicate_of
 from activebroker.io.driver.partition import Demand, Partition, covers
 from activebroker.io.driver.suppliers import NotTaken, Suppliers, of_the_fabric
 from activebroker.io.failures import reading
-from activebroker.io.source import Records, Source
+from activebroker.io.source import ColumnarSource, Records, Source
 from activebroker.matching import EVERYTHING
 from activebroker.matching.interest import Paced
 from activebroker.node.inputs import SourceDriven
 from activebroker.protocol.sources import ReportIdle, StartSource
-from activebroker.records.block import Decoded
+from activebroker.records.block import Block, Decoded
+from activebroker.records.decoding import Parsed
 from activebroker.records.pacing import pacing
 from predicate_extract import TRUE, Predicate
+from predicate_extract.algebra import projection
 from predicate_extract.algebra.lookups import using_keys
+from predicate_extract.algebra.projection import Projection
 
 READ = 0.05  # seconds that a source may wait for records: a new subscriber waits as long
 GLANCE = 0.001  # and when it is asked whether it has any
@@ -47,7 +51,7 @@ class _Interrupted(BaseException):
 
 
 class _Outdated(Exception):
-    """The source has left out records that are wanted now."""
+    """The source has left out records or fields that are wanted now."""
 
 
 class Reader:
@@ -64,6 +68,7 @@ class Reader:
         self._is_open = False
         self._demand: Demand = frozenset()
         self._predicate: Predicate = TRUE
+        self._fields: Projection = None
         self._paced: Paced | None = None
         self._applied: Demand | None = None  # passed to the source
         self._asks: deque[int] = deque()  # the numbers of `AwaitDemand`
@@ -246,6 +251,9 @@ class Reader:
                 self._demand, self._predicate = demand, predicate_of(demand, self._type)
                 self._paced = paced_of(demand, self._type)
                 source.want(self._predicate)
+                self._fields = projection.union(*(each.needs for each in demand))
+                if isinstance(source, ColumnarSource) and source.guarantee == "exactly once":
+                    source.want_fields(self._fields)
                 self._applied = demand
                 self._monitor.set(predicate=str(self._predicate), guarantee=source.guarantee)
         self._answer(self._asks, asked)
@@ -259,14 +267,15 @@ class Reader:
             yield from self._until(lambda: bool(self._demand and partition.demand), partition)
             if repeats and not records.complete and not covers(read_for, self._demand):
                 raise _Outdated
+            type = self._type_for(records.block)
             self._monitor.works("running")
             # A new subscriber may begin within the block, after the leaders of the whole.
             paced = pacing(None if is_again else self._paced, records.block, records.times)
             # Keys may change more often than a block is parsed, so they get one attempt.
             keys, is_again = {} if is_again else partition.keys_for(self._demand), True
             with reading(records.origin), using_keys(keys), paced:
-                decoded = records.block.decode(self._type, self._predicate)
-            batch = numbered.batch(decoded, self._type, self._host.time_ns())
+                decoded = records.block.decode(type, self._predicate)
+            batch = numbered.batch(decoded, type, self._host.time_ns())
             taken = partition.offer(batch, numbered.after, self._demand, keys)
             taken.add_done_callback(lambda _: self._host.wake())
             try:
@@ -274,6 +283,14 @@ class Reader:
             finally:  # what the node has taken counts, whatever has happened meanwhile
                 if is_taken := not taken.cancel() and taken.result():
                     self._published(partition, numbered, decoded)
+
+    def _type_for(self, block: Block) -> EventType:
+        """Users' own blocks get the whole type."""
+        if not isinstance(block, Parsed):
+            return self._type
+        if (type := block.type_for(self._type, self._fields)) is None:
+            raise _Outdated
+        return type
 
     def _published(self, partition: Partition, numbered: Numbered, decoded: Decoded) -> None:
         records, so_far, bad = numbered.records, self._monitor.activity, len(decoded.bad)

@@ -20,7 +20,8 @@ from activebroker.io.files.row_groups import RowGroups
 from activebroker.io.files.text_reader import about
 from activebroker.log.pruning import may_match
 from activebroker.records import Columns, column_names
-from activebroker.records.target import target_of
+from activebroker.records.target import parsed_type, target_of
+from predicate_extract.algebra.projection import Projection, covers
 
 FIRST_ROWS, MOST_ROWS = 16, 1 << 16  # of a batch
 FETCHED = 16 << 20  # bytes of small row groups that are fetched together
@@ -41,6 +42,7 @@ class ParquetReader(Reader):
         self._row = 0  # that its batches have come to
         self._batches: Iterator[pa.RecordBatch] | None = None
         self._fetched: set[int] = set()  # row groups
+        self._fields: Projection = None  # for which those are fetched, and the batches are read
 
     def read(self, demand: Demand, final: bool) -> Piece:
         with reading(self.shown), about(self.shown):
@@ -68,6 +70,10 @@ class ParquetReader(Reader):
             self._group, self._row, self._batches = self._group + 1, self._end, None
             self._end += metadata.row_group(self._group).num_rows
         constants = {each.key: each.column(demand.type) for each in self._file.partitions}
+        fields = parsed_type(demand.type, demand.fields).projection
+        if fields != self._fields and (self._batches is None or not covers(self._fields, fields)):
+            self._fields, self._batches, self._fetched = fields, None, set()
+            self._row = self._end - metadata.row_group(self._group).num_rows
         if self._batches is None:
             rest = with_values(demand.predicate, demand.type, constants)
             if constants and not may_match(rest, demand.type, (), ()):
@@ -94,7 +100,7 @@ class ParquetReader(Reader):
         batch = self._in_utc(batch.slice(offset - first), demand.type)
         for key, value in constants.items():
             batch = batch.append_column(key, value.take(pa.repeat(0, len(batch))))
-        return Piece(Columns(batch), size, False)
+        return Piece(Columns(batch, self._fields), size, False)
 
     def _fetch(self, file: IOBase, demand: Demand) -> None:
         """Tell a remote file the needed columns of this row group, and of the next wanted ones."""
@@ -121,7 +127,9 @@ class ParquetReader(Reader):
         return batch
 
     def _needed(self, type: EventType) -> list[int] | None:
-        """The leaves of the columns that the type has; None for all."""
+        """The leaves of the columns that are wanted of the type; None for all."""
+        if self._file.schema.names == self._parquet.schema_arrow.names:  # else two share a name
+            type = type.project(self._fields)
         return self._file.leaves(column_names(type, self._file.schema.names)) or None
 
 

@@ -15,6 +15,7 @@ from activebroker.io.files.positions import Cursor
 from activebroker.io.source import Position, Records
 from activebroker.records import Block, Decoded, ReadOptions
 from predicate_extract import Predicate
+from predicate_extract.algebra.projection import Projection
 
 CHUNK = 2 << 20  # bytes that are read at a time; with 4 MiB, page faults cost a fifth of the speed
 
@@ -32,6 +33,7 @@ class Options(ReadOptions, frozen=True):
 class Demand(NamedTuple):
     type: EventType
     predicate: Predicate
+    fields: Projection = None
 
 
 class Replaced(Exception):

@@ -15,12 +15,12 @@ from activebroker.io.files.pipe import Pipe
 from activebroker.io.files.reader import Demand, Feed, Options
 from activebroker.io.files.rotation import has_rotations
 from activebroker.io.files.sequence import FileSequence, order_of
-from activebroker.io.source import MeasurableSource, Position, Records
+from activebroker.io.source import ColumnarSource, MeasurableSource, Position, Records
 from activebroker.io.url import Url
 from predicate_extract import TRUE, Predicate
 
 
-class FileSource(MeasurableSource):
+class FileSource(MeasurableSource, ColumnarSource):
     """Reads JSON Lines, JSON, CSV, TSV, Parquet and lines of text; see docs/guide/connectors.md."""
 
     def __init__(self, url: Url) -> None:
@@ -78,7 +78,7 @@ class FileSource(MeasurableSource):
             self.partitions()
         self._has_listed = False
         with reading(shown(self.url.path)):
-            return self._feed.read(Demand(self._type, self._predicate), timeout)
+            return self._feed.read(Demand(self._type, self._predicate, self._fields), timeout)
 
     def measure(self, partitions: Collection[str]) -> Future[Collection[str]] | None:
         return self._feed.measure() if isinstance(self._feed, Follower) else None

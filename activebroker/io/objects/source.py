@@ -31,7 +31,7 @@ from activebroker.io.objects.ledger import ID, Ledger, ids
 from activebroker.io.objects.listing import Version, pages
 from activebroker.io.objects.object_file import ObjectFile
 from activebroker.io.objects.store import Bucket
-from activebroker.io.source import MeasurableSource, Position, Records
+from activebroker.io.source import ColumnarSource, MeasurableSource, Position, Records
 from activebroker.io.url import Url
 from predicate_extract import TRUE, Predicate
 
@@ -46,7 +46,7 @@ class ObjectOptions(Options, frozen=True):
     lateness: Annotated[float, Meta(ge=0, le=1e12)] = 3600.0
 
 
-class ObjectSource(MeasurableSource):
+class ObjectSource(MeasurableSource, ColumnarSource):
     """Reads a key, a prefix or a pattern as one partition; see docs/guide/object-storage.md."""
 
     guarantee = "exactly once"
@@ -189,7 +189,9 @@ class ObjectSource(MeasurableSource):
                         self._reader = ParquetReader(*given)
                     else:
                         self._reader = TextReader(*given, self._options)
-                return self._reader.read(Demand(self._type, self._predicate), final=True)
+                return self._reader.read(
+                    Demand(self._type, self._predicate, self._fields), final=True
+                )
         finally:
             if file.error is not None:  # whatever the reader has made of it
                 raise file.error from None

@@ -76,7 +76,7 @@ class GroupQueue(EventQueue):
 
     def open_source(self, since: Since | None) -> EventQueue:
         source = self.source = EventQueue(
-            self.channel, self.type, self.policy, since, self.interest
+            self.channel, self.type, self.policy, since, self.interest, self.fields
         )
         source.unreadable = lambda batch, rows: self.unreadable(batch, rows)
         source.undecided = self.warn_once

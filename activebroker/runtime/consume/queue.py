@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from operator import length_hint
 from typing import Protocol
 
-from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, shortened
+from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, FieldNotSent, shortened
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch, Event, EventType, Unreadable
 from activebroker.events.slices import SHORT, joined, pieces
@@ -27,6 +27,8 @@ from activebroker.runtime.condition import Condition
 from activebroker.runtime.consume.backlog import QueuedBatch, SlowPolicy, backlog_of
 from activebroker.runtime.consume.handout import Handout, Report
 from activebroker.runtime.threads.pool import POOL
+from predicate_extract import TRUE
+from predicate_extract.algebra.projection import Projection
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +60,7 @@ class EventQueue:
         *("_rows_ahead", "_shared_in", "_shared_out", "_takes", "_unpaid", "_unreadable"),
         *("_unreported", "ahead", "attend", "called", "channel", "inlet", "interest", "offer"),
         *("offer_rows", "policy", "reached", "rows", "since", "switched", "type", "unbounded"),
-        *("undecided", "timeout", "__dict__", "__weakref__"),
+        *("undecided", "fields", "timeout", "__dict__", "__weakref__"),
     )
 
     def __init__(
@@ -68,12 +70,14 @@ class EventQueue:
         policy: SlowPolicy,
         since: Since | None = None,
         interest: Interest = EVERYTHING,
+        fields: Projection = None,
     ) -> None:
         self.channel = channel
         self.inlet = 0  # from which batches come now
         self.switched: Callable[[int], None] = lambda inlet: None  # called with the next one
         self.since = since  # where in the channel's log it begins
         self.interest = interest  # what it wants of the channel
+        self.fields = fields  # that its consumer sees, whatever else has come
         self.undecided: Callable[[Batch, int], None] | None = None  # in place of `warn_once`
         self._has_warned = False
         self.type = type
@@ -153,18 +157,25 @@ class EventQueue:
             and certain
             and batch.num_rows == 1
             and nbytes <= LONE_BYTES
+            and (self.fields is None or self.fields == batch.projection)
         ):
             with POOL.lock:  # which also keeps the callback from reporting
                 if self.offer(Handout(batch), [0]):
                     self._report(flow, nbytes)
                     return
-        if not certain and self.interest != EVERYTHING:
+        if not certain and self.interest.whole != TRUE:
             objects = Objects(batch, real=True)
             answers = objects.answers(self.interest.whole)
             raised = (row for row, answer in answers.items() if answer is None)
             if (row := min(set(raised).difference(objects.unreadable), default=None)) is not None:
                 (self.undecided or self.warn_once)(batch, row)
             batch = batch.take(sorted(answers))
+        if self.fields is not None:
+            try:
+                batch = batch.slice(0, 0) if self._error else batch.project(self.fields)
+            except FieldNotSent as error:
+                self.end(error)
+                batch = batch.slice(0, 0)
         if not batch.num_rows:
             if flow != SHARED:
                 self._consumed(flow, nbytes)

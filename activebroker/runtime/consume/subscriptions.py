@@ -61,8 +61,10 @@ class Subscriptions:
             for inlet, queue, rows in zip(effect.inlets, queues, effect.rows, strict=True):
                 if queue is None:
                     continue
-                if inlet not in uncertain and (
-                    queue.type is fitting or batch.type.is_a(queue.type)
+                if (
+                    inlet not in uncertain
+                    and (queue.fields is None or queue.fields == batch.projection)
+                    and (queue.type is fitting or batch.type.is_a(queue.type))
                 ):
                     fitting = queue.type
                     if queue.offer and queue.offer(handout, rows):

@@ -68,6 +68,7 @@ def test_without_the_event_class(fabric, tmp_path):
     expected = {"content": content, "supplier": "shop", "seq": 0, "position": 2}
     assert event == expected | {"time": event["time"]}
     assert [each["cents"] for each in printed("orders", "--count", 2)] == [5, None]
+    assert printed("orders", "--fields", "day", "--where", "cents > 100") == [{"day": "2026-03-01"}]
 
 
 @pytest.mark.slow

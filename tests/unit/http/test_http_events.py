@@ -406,3 +406,18 @@ def test_closing_the_fabric_ends_streams_and_frees_the_port():
         socket.create_connection(("127.0.0.1", port))
     with ab.Fabric(http=ab.Http(f"127.0.0.1:{port}", key=KEY)) as again:
         assert again.url == fabric.url
+
+
+def test_each_client_gets_its_own_fields(fabric, http, channel):
+    with (
+        stream(http, "orders") as whole,
+        stream(http, "orders", fields="id, note", where="cents > 10") as some,
+        websocket(fabric.url, "orders", "fields=cents") as socket,
+        channel.supplier("shop") as shop,
+    ):
+        shop.publish_batch(orders(1, 2))
+        assert [each["content"] for each in whole.take(2)] == orders(1, 2)
+        assert some.take(1)[0]["content"] == {"id": 2, "note": None}
+        assert told(socket)["content"] == {"cents": 10}
+    refused = http.get(events_of("orders"), params={"fields": "cent"})
+    assert refused.is_client_error and "'cents'" in refused.text
