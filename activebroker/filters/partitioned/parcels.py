@@ -129,7 +129,10 @@ def pieces_of(batches: Iterable[Batch]) -> tuple[Piece, ...]:
 
 def batches_of(parcel: Parcel, types: TypeRegistry, fields: Projection = None) -> list[Batch]:
     got = [load(types.resolve(_description(p.type)), p.supplier, [p.data]) for p in parcel.pieces]
-    return got if fields is None else [e if is_progress(e) else e.within(fields) for e in got]
+    if fields is None:
+        return got
+    # Events from before an upgrade keep the fields by which an earlier `where` decides.
+    return [e.project(fields) if e.type.has(fields) and not is_progress(e) else e for e in got]
 
 
 def as_batch(supplier: str, parcels: Sequence[tuple[int, Parcel]]) -> Batch:
