@@ -2,13 +2,23 @@
 
 import pickle
 from dataclasses import dataclass, field, make_dataclass
+from pathlib import Path
 from typing import TypedDict
 
 import pytest
-from msgspec import structs
+from msgspec import msgpack, structs
 
 from activebroker.core.errors import FieldNotSent, ProtocolError
-from activebroker.events import EventType, TypeRegistry, describe, dump, encode, json_batch, load
+from activebroker.events import (
+    EventType,
+    TypeDescription,
+    TypeRegistry,
+    describe,
+    dump,
+    encode,
+    json_batch,
+    load,
+)
 from predicate_extract.algebra.projection import parse
 
 
@@ -102,3 +112,10 @@ def test_a_description_cannot_claim_the_fingerprint_of_another_projection():
     one, other = (describe(ORDERS.type.project(parse([name]))) for name in ("id", "note"))
     with pytest.raises(ProtocolError):
         TypeRegistry().resolve(structs.replace(one, fingerprint=other.fingerprint))
+
+
+def test_stored_batches_open():
+    data = (Path(__file__).parent / "stored/projected_1.msgpack").read_bytes()
+    stored = msgpack.decode(data, type=list[tuple[TypeDescription, bytes]])
+    read = [load(TypeRegistry().resolve(type), "s", [rows]).contents() for type, rows in stored]
+    assert repr(read) == "[[Order(id=5, user=User(name='é5'))], [{'id': 5}]]"
