@@ -76,6 +76,8 @@ class Usage:
                 paths.add(path)
         if not self._content.is_divisible(()):
             why = "the class of its contents has code that may read any field"
+        if why:  # the interpreter may have seen further
+            paths.update(projection.read_by(found.predicate) or ())
         known = projection.of(paths)
         shown = None if why else projection.text(known)
         return replace(found, projection=shown, passes_on=self._passes_on, why_all=why, used=known)

@@ -60,6 +60,14 @@ def test_a_deployed_filter_outlives_the_command_and_moves_with_its_state(fabric,
     assert answer("channels", "orders.Total")[0]["at"] == "dallas"
 
 
+def test_a_filter_is_deployed_and_upgraded_with_fields(fabric, file):
+    fabric.channel("orders", Order)
+    target = f"{file}:Total"
+    assert answer("deploy", target, "--from", "orders", "--fields", "cents, note")["created"]
+    assert not answer("upgrade", "orders.Total", target, "--fields", "note,cents")["changed"]
+    assert answer("upgrade", "orders.Total", target, "--fields", "all")["changed"]
+
+
 def test_channels_have_their_schemas_and_the_parents_that_users_have_named(fabric, file, tmp_path):
     fabric.channel("orders", Order).log(tmp_path, at="dallas")
     fabric.channel("returns", Order, order="causal")
