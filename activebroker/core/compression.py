@@ -18,17 +18,18 @@ else:
 
 WINDOW_LOG = 17
 _MAGIC = b"\x28\xb5\x2f\xfd"  # begins every zstd frame, and so is left out
-_WRITING: dict[int, int] = {zstd.CompressionParameter.window_log: WINDOW_LOG}
+_WINDOW, _LEVEL = zstd.CompressionParameter.window_log, zstd.CompressionParameter.compression_level
 _READING: dict[int, int] = {zstd.DecompressionParameter.window_log_max: WINDOW_LOG}
 _RUN = 128  # bytes that are of one kind
 _TEXT, _NUMBERS, _RISING = range(3)
 _SHUFFLED_FROM = 1024  # bytes
 
 
-def compress(data: bytes, history: bytes = b"") -> bytes:
+def compress(data: bytes, history: bytes = b"", level: int = 3) -> bytes:
     """`history` is what the reader has, too: nothing, or at least 8 bytes."""
     prefix = zstd.ZstdDict(history, is_raw=True).as_prefix if history else None
-    return zstd.compress(data, options=_WRITING, zstd_dict=prefix)[len(_MAGIC) :]
+    options: dict[int, int] = {_WINDOW: WINDOW_LOG, _LEVEL: level}
+    return zstd.compress(data, options=options, zstd_dict=prefix)[len(_MAGIC) :]
 
 
 def decompress(data: bytes | memoryview, most: int, history: bytes = b"") -> bytes:
@@ -62,7 +63,9 @@ def shuffle(data: bytes | memoryview) -> bytes:
     rising = words[kinds == _RISING].ravel()
     rising[1:] -= rising[:-1]
     planes = (each.view(np.uint8).reshape(-1, 8).T for each in (words[kinds == _NUMBERS], rising))
-    parts = (each.tobytes() for each in (kinds, runs[kinds == _TEXT], *planes))
+    parts = (
+        np.ascontiguousarray(each).tobytes() for each in (kinds, runs[kinds == _TEXT], *planes)
+    )
     return b"".join([*parts, data[runs.size :]])
 
 
@@ -80,7 +83,7 @@ def unshuffle(data: bytes) -> memoryview:
         part = source[at : at + len(rows) * _RUN]
         at += len(part)
         if kind != _TEXT:
-            part = part.reshape(8, -1).T.flatten()
+            part = np.stack(list(part.reshape(8, -1)), axis=1).ravel()  # faster than a transpose
         if kind == _RISING:
             np.cumsum(part.view("<u8"), out=part.view("<u8"))
         runs[rows] = part.reshape(-1, _RUN)

@@ -25,6 +25,7 @@ from activebroker.transport.pieces import MARK, WHOLE
 FIRST_SLOT, SLOTS = 0xE0, 30
 RESTART, DECLINE = b"\xfe", b"\xff"  # answers: a history is lost; the peer wants no compression
 HISTORY = 4 << 10  # bytes
+LARGE = 8 << 10  # bytes of a body from which it is shuffled, and compressed without a history
 MOST_DECLARED = WHOLE + (1 << 10)  # bytes; a larger frame goes in pieces
 HEADER = struct.Struct("<BI")
 _SIZE = 3  # bytes, for the size of a head
@@ -43,8 +44,8 @@ class Codec:
         self._received: dict[int, bytes] = {}
         self._taken = 0
 
-    def compresses(self, now: float) -> bool:
-        self._governor.observe(now, self.traffic.plain_bytes, self.traffic.sent_bytes)
+    def compresses(self, now: float, busy: float) -> bool:
+        self._governor.observe(now, self.traffic.plain_bytes, self.traffic.sent_bytes, busy)
         if self._forced is not None:
             return self._forced
         return self._is_remote and self._governor.compresses and not self._is_declined
@@ -53,17 +54,18 @@ class Codec:
         """A piece, or a head with at most one buffer, as one part."""
         count = 2 if message[0] == MARK else 1
         head, body = b"".join(message[:count]), b"".join(message[count:])
-        plain = len(head).to_bytes(_SIZE) + head + shuffle(body)
+        is_large = len(body) >= LARGE
+        plain = len(head).to_bytes(_SIZE) + head + (shuffle(body) if is_large else body)
         if context in self._sent:
             slot, history = self._sent.pop(context)
         elif len(self._sent) < SLOTS:
             slot, history = FIRST_SLOT + len(self._sent), _EMPTY
         else:
             slot, history = self._sent.pop(next(iter(self._sent)))[0], _EMPTY
-        if len(plain) > 2 * HISTORY:  # it gains little, and so a backlog outlives a reconnection
+        if is_large:  # it gains little, and so a backlog outlives a reconnection
             history = _EMPTY
         self._sent[context] = slot, (history + plain)[-HISTORY:]
-        return HEADER.pack(slot, checksum(history)) + compress(plain, history)
+        return HEADER.pack(slot, checksum(history)) + compress(plain, history, 1 if is_large else 6)
 
     def unpack(self, packed: bytes) -> tuple[list[Any] | None, bytes | None]:
         """The message, if there is one, and an answer for the peer. Raises ProtocolError."""
@@ -84,7 +86,8 @@ class Codec:
         self._is_remote = True  # the peer may know of a tunnel
         self._taken += 1
         end = _SIZE + int.from_bytes(plain[:_SIZE])
-        head, body = plain[_SIZE:end], unshuffle(plain[end:])
+        head, rest = plain[_SIZE:end], plain[end:]
+        body = unshuffle(rest) if len(rest) >= LARGE else memoryview(rest)
         heads = [MARK, head[1:]] if head[:1] == MARK else [head]
         # Ever more rarely: an answer may be lost, or the peer may insist.
         declines = self._forced is False and self._taken.bit_count() == 1

@@ -6,8 +6,9 @@ from dataclasses import dataclass
 
 PERIOD = 1.0  # seconds over which a rate is measured
 # Compressed bytes a second. Credit limits what waits, so over time the link carries what is sent.
-# A slower link is never tried: one flow's credit in plain bytes would block it for seconds.
-FAST = 5e6
+# A slower link is not tried: one flow's credit in plain bytes would block it for seconds.
+FAST, FAST_IF_BUSY = 5e6, 5e5
+BUSY = 0.4  # of its time: a node that compresses for so long may itself be the limit
 PLAIN_PERIODS = 15  # after which the rate with compression is measured again
 LONGEST_PAUSE = 600.0  # seconds between trials
 
@@ -16,20 +17,22 @@ LONGEST_PAUSE = 600.0  # seconds between trials
 class Governor:
     compresses: bool = True
     _began: float = 0.0  # this period
-    _before: tuple[int, int] = (0, 0)  # the counts then
+    _before: tuple[int, int, float] = (0, 0, 0.0)  # the counts then
     _to_match: float = 0.0  # the rate of plain bytes with compression
     _periods: int = 0  # in a row: fast ones with compression, or any without
     _pause: float = 8.0
     _next_trial: float = 0.0
 
-    def observe(self, now: float, plain: int, sent: int) -> None:
-        """So many bytes were sent in all, counted before and after compression."""
+    def observe(self, now: float, plain: int, sent: int, busy: float) -> None:
+        """So many bytes were sent in all, counted before and after compression; and for so
+        many seconds the node has compressed, for any peer."""
         if (seconds := now - self._began) < PERIOD:
             return
         rate, carried = (plain - self._before[0]) / seconds, (sent - self._before[1]) / seconds
-        self._began, self._before, self._periods = now, (plain, sent), self._periods + 1
+        is_busy = busy - self._before[2] >= BUSY * seconds
+        self._began, self._before, self._periods = now, (plain, sent, busy), self._periods + 1
         if self.compresses:
-            if carried < FAST:
+            if carried < (FAST_IF_BUSY if is_busy else FAST):
                 self._periods = 0
             elif self._periods > 1 and now >= self._next_trial:  # the first may have filled queues
                 self.compresses, self._to_match, self._periods = False, rate, 0

@@ -61,7 +61,7 @@ SOCKETS = 16_384  # peers that can be dialled
 KNOCK_BYTES = 1 << 10  # taken from a member whose token has ended, to tell it so
 BURST = 256  # frames taken from a socket before the others get their turn
 COPY_BELOW = 256 << 10  # bytes; smaller buffers are cheaper copied than shared and freed later
-TURN_BYTES = 32 << 20  # compressed between two calls of `receive`; more would delay heartbeats
+TURN = 0.5  # seconds of compression between two calls of `receive`; more would delay heartbeats
 
 
 class ZeroMQTransport:
@@ -85,7 +85,8 @@ class ZeroMQTransport:
             text = f"compression is True, False, or None for automatic; got {compression!r}."
             raise InvalidOption(text, option="compression")
         self.traffic: dict[str, Traffic] = {}
-        self._compression, self._turn_bytes = compression, 0
+        self._compression = compression
+        self._busy = self._busy_before = 0.0  # seconds of compression: in all, before this turn
         self._codecs: dict[str, Codec] = {}
         self.address: str | None = None
         self.bound = ""  # where it listens, with the port that it got
@@ -125,7 +126,7 @@ class ZeroMQTransport:
 
     def receive(self, timeout: float | None) -> list[Arrival]:
         arrivals: list[Arrival] = []
-        self._turn_bytes = 0
+        self._busy_before = self._busy
         for ready in self._watch.wait(self._unix.rest(timeout)):
             if isinstance(ready, int):
                 if not self._doors.ready(ready):
@@ -267,18 +268,19 @@ class ZeroMQTransport:
         return codec
 
     def _messages(self, codec: Codec, frames: Sequence[Outgoing]) -> Iterator[Sequence[Any]]:
-        compresses, traffic = codec.compresses(time.monotonic()), codec.traffic
+        compresses, traffic = codec.compresses(time.monotonic(), self._busy), codec.traffic
         for head, buffers in frames:
             may = compresses and len(buffers) <= 1
             context = context_of(head, self._name.decode()) if may else None
             for message in self._cutter.messages([head, *buffers]):
                 traffic.plain_bytes += (size := sum(map(len, message)))
-                if context is None or self._turn_bytes > TURN_BYTES:
+                if context is None or self._busy - self._busy_before > TURN:
                     traffic.sent_bytes += size
                     yield message
                 else:
-                    self._turn_bytes += size
+                    begun = time.monotonic()
                     traffic.sent_bytes += len(packed := codec.pack(context, message))
+                    self._busy += time.monotonic() - begun
                     yield [packed]
 
     def _send_named(self, dealer: zmq.Socket[bytes], parts: Sequence[Any]) -> bool:

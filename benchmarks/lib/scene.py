@@ -1,7 +1,7 @@
 """One supplier, consumers and brokers, each a process on a host of its own; what they are told.
 
 Events are numbered from 0, and have 100 float64. Every consumer checks that it gets each event
-once and in order, and notes when.
+once and in order, and notes when. Nothing is compressed, so that rates compare with the links'.
 """
 
 from __future__ import annotations
@@ -112,16 +112,28 @@ class Stop:
 # --- the processes ------------------------------------------------------------------------------
 
 
-def broker(pipe: Connection, host: Host, key: str, join_address: str | None) -> None:
+def broker(
+    pipe: Connection,
+    host: Host,
+    key: str,
+    join_address: str | None,
+    compression: bool | None = False,
+) -> None:
     """A broker; it says its address. Without one to join it keeps the directory."""
-    runtime = serve(host.name, f"tcp://{host.address}:*", key, join_address=join_address)
+    runtime = serve(
+        host.name,
+        f"tcp://{host.address}:*",
+        key,
+        join_address=join_address,
+        compression=compression,
+    )
     pipe.send(runtime.transport.address)
     pipe.recv()
     runtime.stop()
 
 
 def supply(pipe: Connection, address: str, key: str) -> None:
-    with ab.connect(address, key, name=SUPPLIER) as fabric:
+    with ab.connect(address, key, name=SUPPLIER, compression=False) as fabric:
         pipe.send("ready")
         while (order := pipe.recv()) is not None:
             assert isinstance(order, Open)

@@ -62,7 +62,7 @@ class Restless(Plain):
 
 
 def supply(pipe: Connection, address: str, key: str) -> None:
-    with ab.connect(address, key, name="supplier") as fabric:
+    with ab.connect(address, key, name="supplier", compression=False) as fabric:  # it sends zeros
         while (name := pipe.recv()) is not None:
             channel = fabric.channel(name, Reading)
             sensor, due = channel.supplier("sensor"), time.monotonic()

@@ -103,6 +103,11 @@ def publish(case: Case, flights: pa.Table, fabric: ab.Fabric, channel: str) -> l
             time.sleep(PAUSE)
         supplier.flush(acknowledged=True)
         used = since(before)
+        while True:  # a flush does not wait for plain subscribers
+            time.sleep(0.1)
+            if (later := since(before))[0] == used[0]:
+                break
+            used = later
         return [payload() - earlier, *used]
 
 
@@ -158,7 +163,7 @@ def measure(events: int, singles: int, mbit: float) -> Iterator[Table | str]:
     key, links = ab.generate_key(), dict.fromkeys(("supplier", "broker", "consumer"), mbit)
     with network(links) as hosts, workers() as start:
         address = start(
-            "broker", inside, hosts["broker"], broker, hosts["broker"], key, None
+            "broker", inside, hosts["broker"], broker, hosts["broker"], key, None, None
         ).hear()
         supplier = start("supplier", inside, hosts["supplier"], supply, address, key)
 

@@ -2,7 +2,7 @@
 
 For chains of filters, for several filters at one broker, and for the video of `examples/video.py`
 before and after its switch. Each process is on a host (a network namespace) of its own; every
-consumer's events are checked.
+consumer's events are checked. The supplier does not compress; `flight_bytes.py` measures that.
 
     uv run python -m benchmarks.links.link_bytes [--json PATH]
 """
@@ -81,7 +81,7 @@ CASES: dict[str, Callable[[ab.Channel], Wanted]] = {
 def supply(pipe: Connection, address: str, key: str) -> None:
     """Publish the batches that it is told to, to a channel by its name."""
     suppliers: dict[str, ab.Supplier] = {}
-    with ab.connect(address, key, name="supplier") as fabric:
+    with ab.connect(address, key, name="supplier", compression=False) as fabric:
         while (order := pipe.recv()) is not None:
             name, batches = order
             if name not in suppliers:

@@ -1,6 +1,7 @@
 """`activebroker demo` as a user runs it: a process of its own, and what it leaves behind."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -46,6 +47,9 @@ def check_complete(output: str, code: int) -> None:
     assert "JFK has handed its fan-out to dallas." in output
     assert output.count("equal") == 5, output
     assert "DIFFERENT" not in output
+    sizes = re.findall(r"([\d.]+) MB (?:with no|with the|as sent)", " ".join(output.split()))
+    whole, selected, sent = map(float, sizes)
+    assert whole > selected >= sent > 0
     assert "No process of ours is left" in output
 
 

@@ -13,6 +13,7 @@ from rich.text import Text
 from activebroker import Channel
 from activebroker.cli.demo.consumers import Gaps
 from activebroker.cli.demo.expected import Verdict
+from activebroker.cli.demo.flights import ORIGINS
 from activebroker.cli.demo.traffic import Flow
 
 
@@ -47,7 +48,7 @@ def links(flows: Iterable[Flow], missed: int) -> Group:
     table = Table(title="Events and bytes, without and with the predicate", title_justify="left")
     for heading in ("for", "from", "to"):
         table.add_column(heading)
-    for heading in ("events without", "with", "bytes without", "with", "share"):
+    for heading in ("events without", "with", "bytes without", "with", "projected", "share"):
         table.add_column(heading, justify="right")
     between, within = Flow("between nodes", "", ""), Flow("within a node", "", "")
     for channel, group in groupby(flows, key=lambda flow: flow.channel):
@@ -63,6 +64,21 @@ def links(flows: Iterable[Flow], missed: int) -> Group:
         return Group(table)
     note = f"Not in these counts: {missed:,} events, on their way while their flow was switched."
     return Group(table, note)
+
+
+def saved(flows: Iterable[Flow], on_wire: int) -> str:
+    """The bytes that have left the suppliers. `on_wire` is 0 if they have no connections."""
+    whole = selected = projected = 0
+    for flow in flows:
+        if flow.source in ORIGINS:
+            whole += flow.offered_bytes
+            selected += flow.selected_bytes
+            projected += flow.sent_bytes
+    how = "compressed, with all control messages" if on_wire else "one process does not compress"
+    return (
+        f"From the suppliers: {_size(whole)} with no pushdown, {_size(selected)} with the "
+        f"predicates, {_size(on_wire or projected)} as sent (projected; {how})."
+    )
 
 
 def switch_over(filter: str, switch: Switch, gaps: Gaps) -> str:
@@ -104,6 +120,7 @@ def _numbers(flow: Flow) -> tuple[str, ...]:
         f"{flow.offered_events:,}",
         f"{flow.sent_events:,}",
         _size(flow.offered_bytes),
+        _size(flow.selected_bytes),
         _size(flow.sent_bytes),
         f"{share:.1%}",
     )

@@ -237,6 +237,7 @@ class _Run:
             )
         missed = self._traffic.missed({each.origin: each.total for each in airports})
         self._console.print(report.links(self._traffic.flows(), missed))
+        self._say(report.saved(self._traffic.flows(), sum(self._traffic.on_wire.values())))
         if is_scripted:
             pauses = gaps(off.arrivals, switch.begun, switch.ended)
             self._console.print(report.switch_over(OffTheMean.__name__, switch, pauses))

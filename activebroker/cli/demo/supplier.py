@@ -127,7 +127,8 @@ class ReplayProcess:
 def main(address: str, origin: str, months: int, pace: float) -> None:
     """The process: join, replay, obey."""
 
-    with connect(address, name=origin) as fabric:
+    # It compresses as it would on a machine of its own.
+    with connect(address, name=origin, compression=True) as fabric:
         replay = Replay(fabric, origin, months, pace)
         _say("ready", replay.total)
         for line in sys.stdin:

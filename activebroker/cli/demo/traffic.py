@@ -14,7 +14,7 @@ HERE = "this process"
 @dataclass(slots=True)
 class Flow:
     """Events on their way to (or from) the filter of `channel`: `offered` without the pushed
-    predicate, `sent` with it."""
+    predicate, `selected` with it, and `sent` with only the fields that are needed."""
 
     channel: str
     source: str
@@ -24,12 +24,14 @@ class Flow:
     offered_bytes: int = 0
     sent_events: int = 0
     sent_bytes: int = 0
+    selected_bytes: int = 0
 
     def add(self, other: Flow) -> None:
         self.offered_events += other.offered_events
         self.offered_bytes += other.offered_bytes
         self.sent_events += other.sent_events
         self.sent_bytes += other.sent_bytes
+        self.selected_bytes += other.selected_bytes
 
 
 class Traffic:
@@ -41,6 +43,7 @@ class Traffic:
     def __init__(self, fabric: Fabric) -> None:
         self._fabric = fabric
         self._flows: dict[tuple[str, int, int], Flow] = {}
+        self.on_wire: dict[tuple[str, str], int] = {}  # by supplier's process and peer
 
     def look(self) -> None:
         """Read the counters. Waits while a filter is moving."""
@@ -51,6 +54,8 @@ class Traffic:
             for stage in report["stages"]
         }
         for node, report in status["nodes"].items():
+            for peer, link in report["links"].items() if node in ORIGINS else ():
+                self.on_wire[node, peer] = link["traffic"]["sent_bytes"]
             for flow in report["flows"]:
                 runs = stages.get(flow["outlet"])
                 what = "relay" if runs == CHANNEL else runs
@@ -63,6 +68,7 @@ class Traffic:
                     offered_bytes=flow["offered_bytes"],
                     sent_events=flow["sent_events"],
                     sent_bytes=flow["sent_bytes"],
+                    selected_bytes=flow["selected_bytes"],
                 )
 
     def flows(self) -> list[Flow]:

@@ -19,7 +19,7 @@ from activebroker.protocol.messages import Heard
 from activebroker.protocol.specs import Member
 from activebroker.protocol.status import Traffic
 from activebroker.transport import ZeroMQTransport, generate_key, zeromq
-from activebroker.transport.codec import FIRST_SLOT, FRESH, HEADER, HISTORY, SLOTS, Codec
+from activebroker.transport.codec import FIRST_SLOT, FRESH, HEADER, HISTORY, LARGE, SLOTS, Codec
 from activebroker.transport.contexts import context_of
 from activebroker.transport.governor import Governor
 
@@ -38,6 +38,7 @@ def events(data, flow=1, supplier="east", stream=1):
 @pytest.fixture
 def make(monkeypatch):
     monkeypatch.setattr("activebroker.transport.same_machine._directory", lambda: None)
+    monkeypatch.setattr(zeromq, "TURN", float("inf"))  # sizes must not depend on the load
     with ExitStack() as stack:
         yield lambda name, option: stack.enter_context(
             closing(ZeroMQTransport(name, KEY, LISTEN, compression=option))
@@ -72,8 +73,10 @@ def test_any_bytes_are_restored():
 def test_frames_of_any_size_arrive(make):
     a, b = make("a", True), make("b", None)
     most = (64 << 10) - len(events(b"")[0])
-    for size in (1, 1024, most, most + 1, 1 << 20):
-        assert cost(a, b, events(np.arange(size).tobytes()[:size])) < 200 + size / 50
+    for size in (1, LARGE - 1, LARGE, most, most + 1, 1 << 20):
+        assert cost(a, b, events(np.arange(size).tobytes()[:size])) < 200 + size / (
+            4 if size < LARGE else 50
+        )
 
 
 @pytest.mark.parametrize(
@@ -170,7 +173,7 @@ LIES = {
     "a large window": declaring(60_000, 10_000_000, window_log=30),
     "cut short": declaring(2000, 2000)[:-4],
     "a second frame": declaring(2000, 2000) + zstd.compress(bytes(1 << 20)),
-    "unknown runs": compress(bytes(3) + b"\x07" * 2000),
+    "unknown runs": compress(bytes(3) + b"\x07" * 9000),
     "empty": b"",
 }
 
@@ -195,15 +198,23 @@ def test_a_frame_that_lies_costs_its_connection_and_no_memory(make, lie, caplog)
 
 
 @pytest.mark.parametrize(
-    ("link", "least", "most"), [(8e3, 1, 1), (1e6, 1, 1), (12e6, 0.97, 1), (1e9, 0, 0.1)]
+    ("link", "speed", "least", "most"),
+    [
+        (8e3, 1e8, 1, 1),
+        (1e6, 1e8, 1, 1),
+        (12e6, 1e8, 0.97, 1),
+        (1e9, 1e8, 0, 0.1),
+        (1e9, 1e7, 0, 0.1),
+    ],
 )
-def test_compression_stops_only_where_the_link_is_not_the_limit(link, least, most):
-    governor, plain, sent, compressing = Governor(), 0, 0, 0
+def test_compression_stops_only_where_the_link_is_not_the_limit(link, speed, least, most):
+    governor, plain, sent, busy, compressing = Governor(), 0, 0, 0, 0
     for second in range(1, 601):
-        rate = min(100e6, 6 * link) if governor.compresses else min(400e6, link)
+        rate = min(speed, 6 * link) if governor.compresses else min(400e6, link)
         plain, sent = plain + rate, sent + rate / (6 if governor.compresses else 1)
         compressing += governor.compresses
-        governor.observe(second, plain, sent)
+        busy += governor.compresses * rate / speed
+        governor.observe(second, plain, sent, busy)
     assert least <= compressing / 600 <= most
 
 
