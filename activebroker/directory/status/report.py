@@ -179,7 +179,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
         wants=None if channel.closed else wants(channel),
-        fields=None if channel.closed else fields_sent(channel),
+        fields=None if channel.closed else fields_sent(channel.entry),
         why="" if channel.closed else why_no_less(channel),
         owner="" if channel.orphaned else channel.owner,
         right=channel.input_right,
