@@ -109,6 +109,7 @@ class Extraction:
             "projection": None if self.projection is None else list(self.projection),
             "why_all": self.why_all,
             "as_it_is": self.as_it_is,
+            "transform": self.transform and list(map(str, self.transform.cases)),
             "source": self.source,
         }
 

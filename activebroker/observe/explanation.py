@@ -35,7 +35,7 @@ def explanation(extraction: Extraction) -> RenderableType:
                 word_wrap=True,
             )
         )
-    if extraction.reasons:
+    if extraction.reasons and extraction.transform is None:
         parts.append(_reasons(extraction.reasons))
     return Group(*parts, "")
 
@@ -117,6 +117,10 @@ def _findings(extraction: Extraction) -> Table:
         else "no: the filter's Python runs on the events that match"
     )
     table.add_row("predicate", plain(str(extraction.predicate), "bold green"))
+    if extraction.transform is not None:
+        exact = "yes, as a transform: its Python is only needed where these expressions fail"
+        for case in extraction.transform.cases:
+            table.add_row("output", plain(str(case), "bold green"))
     table.add_row("exact", exact)
     table.add_row("stateful", "yes" if extraction.stateful else "no")
     table.add_row("fields", _fields(extraction))

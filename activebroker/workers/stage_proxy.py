@@ -28,8 +28,16 @@ from activebroker.events import ANY, Batch, TypeDescription, TypeRegistry, descr
 from activebroker.events.small_batch import SmallBatch, dump_lists
 from activebroker.filters import Envelope
 from activebroker.filters.pickling.pickler import LocalPickler, pickled_by
+from activebroker.filters.runners.transformer import Transformer
 from activebroker.filters.shipping.signed_envelope import verify
-from activebroker.node.effects import ChangeFilter, ReadAhead, RunStage, SnapshotStage, UnloadStage
+from activebroker.node.effects import (
+    ChangeFilter,
+    LoadStage,
+    ReadAhead,
+    RunStage,
+    SnapshotStage,
+    UnloadStage,
+)
 from activebroker.node.execution.jobs import MARK, NOWHERE, Job, Outcome
 from activebroker.node.execution.supervisor import Died
 from activebroker.node.inputs import StageMeasured, WorkDone
@@ -114,6 +122,10 @@ class StageProxy:
     def _grant(self, envelope: Envelope) -> Grant:
         return self._place.policy.grant(envelope, self._place.name)
 
+    def transformer(self, envelope: Envelope) -> tuple[Transformer | None, float]:
+        output = self._place.registry.resolve(envelope.output)
+        return Transformer.of(envelope, output), self._grant(envelope).limits.output or math.inf
+
     def take(self, envelope: Envelope, apart: bool) -> None:
         self.leave()
         if self.ended:
@@ -149,6 +161,8 @@ class StageProxy:
         self.now = call = Call(lane, seconds, allowance)
         if isinstance(job.work, UnloadStage):  # a large state takes a while to free
             call.overdue = -math.inf
+        elif isinstance(job.work, LoadStage):  # the filter may have changed without a worker
+            self._replies.envelope = job.work.stage.envelope or self._replies.envelope
         worker.calling.add(self)
         try:
             reply = self._exchange(process, lane, job, fetch)

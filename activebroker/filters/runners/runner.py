@@ -36,6 +36,7 @@ from activebroker.filters.runners.map_runs import in_pieces, plain_contents, run
 from activebroker.filters.runners.migration import Migration, begin
 from activebroker.filters.runners.results import NO_CONTEXT, Failure, RunContext, RunResult
 from activebroker.filters.runners.row_outputs import append_whole
+from activebroker.filters.runners.transformer import Transformer
 from activebroker.filters.runners.watch import WATCH, within
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -92,11 +93,12 @@ class FilterRunner:
         self._keeps_header = forwards_later(payload.cls)
         self._instances: dict[str, FIFOFilter] = {}
         self._mapper: BatchMapper | None = None  # of `map_batches`, from its first events on
+        self._transformer: Transformer | None = None
 
     @classmethod
     def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
         """A runner of the filter as its envelope describes it."""
-        return cls(
+        runner = cls(
             payload,
             channel=channel,
             name=envelope.name,
@@ -105,6 +107,8 @@ class FilterRunner:
             only_looks=envelope.only_looks and not payload.parents,  # whose types may differ
             reads=envelope.reads,
         )
+        runner._transformer = Transformer.of(envelope, payload.output)
+        return runner
 
     def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""
@@ -159,6 +163,12 @@ class FilterRunner:
         if result.stopped:  # by on_start
             return
         batch = self._payload.own(batch)
+        if self._transformer is not None and batch.num_rows >= Transformer.LEAST_ROWS:
+            self._transformer.run(batch, result, partial(self._run_code, instance))
+        else:
+            self._run_code(instance, batch, result)
+
+    def _run_code(self, instance: FIFOFilter, batch: Batch, result: RunResult) -> None:
         if isinstance(instance, Map) and type(instance).enqueue is Map.enqueue:
             in_pieces(partial(self._map, instance), batch, result)
             return
@@ -356,7 +366,7 @@ class FilterRunner:
         for instance in self._instances.values():
             payload.reconfigure(instance)
         self._payload, self._only_looks = payload, envelope.only_looks
-        self._reads = envelope.reads
+        self._reads, self._transformer = envelope.reads, Transformer.of(envelope, payload.output)
 
     def succeed(self, old: FilterRunner, migration: Migration) -> None:
         """Continue the streams of the version before, which stays as it is. Raises whatever the

@@ -39,6 +39,8 @@ _tester = lru_cache(maxsize=256)(tester)
 
 
 class Transformer:
+    LEAST_ROWS = 257  # where the code is at hand, it is quicker for fewer
+
     def __init__(self, envelope: Envelope, output: EventType) -> None:
         exact = unpacked(envelope.transform)
         self._cases, self._envelope, self._output = exact.cases, envelope, output

@@ -10,13 +10,27 @@ from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.nested import Struct
 from activebroker.events.paths import present
-from predicate_extract import Call, Const, Defined, Field, Predicate, Term
+from activebroker.filters.declarations import is_deterministic
+from activebroker.filters.shared import shared_objects
+from activebroker.filters.shipping.filter_spec import FilterSpec
+from activebroker.filters.transforms.map import Map
+from predicate_extract import Call, Const, Defined, Extraction, Field, Predicate, Term
 from predicate_extract.algebra.schema import find
 from predicate_extract.algebra.transforms import Case, ExactTransform, Record
 from predicate_extract.algebra.wire import to_limited_json
 from predicate_extract.errors import PredicateTooLarge
 
 _RECORDS = "dict", "union"  # the functions that stand for a record, by whether it `extends`
+
+
+def expressions_of(spec: FilterSpec, input: EventType, found: Extraction) -> str:
+    """`Envelope.transform` of a filter with one parent and no tables."""
+    if found.transform is None or spec.operator or spec.is_async or spec.lineage.partitioned:
+        return ""
+    is_plain = spec.transform is None or spec.cls.enqueue is Map.enqueue
+    if not is_plain or shared_objects(spec.cls) or not is_deterministic(spec.cls):
+        return ""
+    return packed(found.transform, input, spec.output_type(input))
 
 
 def packed(exact: ExactTransform | None, input: EventType, output: EventType) -> str:

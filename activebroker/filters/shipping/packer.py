@@ -41,6 +41,7 @@ from activebroker.filters.pickling.identity import (
 from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.shared import shared_objects
 from activebroker.filters.shipping.event_time import alignment_of, tracking_of
+from activebroker.filters.shipping.expressions import expressions_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.findings import findings_of
 from activebroker.filters.shipping.outputs import PackedOutput
@@ -165,6 +166,7 @@ def pack(
         fields=spec.fields,
         projection=usage.projection,
         passes_on=usage.passes_on,
+        transform="" if parents or tables else expressions_of(spec, input_type, extraction),
         needs=needs,
         identity=digest,
         lineage=msgspec.structs.replace(

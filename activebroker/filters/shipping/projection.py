@@ -20,6 +20,7 @@ from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.definitions import subtypes
 from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.shipping.analysis import extraction_of
+from activebroker.filters.shipping.expressions import expressions_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.tables.reference import TableRef
 from activebroker.filters.tables.table import pickled_tables
@@ -149,6 +150,8 @@ def as_sent(
 ) -> Extraction:
     """An extraction as a channel shows it."""
     paths, passes_on, why, _ = sent(spec, type_, found, parent, tables)
+    if parent or tables or not expressions_of(spec, type_, found):
+        found = replace(found, transform=None)
     names = None if paths is None else _names(paths)
     return replace(found, projection=names, passes_on=passes_on, why_all=why)
 
@@ -173,7 +176,7 @@ def _cannot_raise(spec: FilterSpec, type_: EventType, found: Extraction) -> bool
     if type_.untyped or spec.is_async or issubclass(spec.cls, KeyedFilter):
         return False
     if found.transform is not None:
-        return not found.transform.can_raise
+        return not found.transform.can_raise and bool(expressions_of(spec, type_, found))
     return found.raises and not can_raise(found.predicate, type_.batch_schema)
 
 

@@ -8,6 +8,8 @@ A death is blamed on an event only if nothing else can be the cause: the event h
 while the worker did nothing else, or the job has killed a second worker, which it had to itself.
 The mark of that event is then barred (`jobs.py`). If there is no mark, the job is repeated row by
 row, where decoding and encoding have marks too. If there is none even so, the job has failed.
+
+An exact transform runs here, by its expressions. Only work with a row that needs its code is a job.
 """
 
 from __future__ import annotations
@@ -19,8 +21,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from activebroker.core.errors import AccessDenied, ActiveBrokerError, FilterCrashed, error_line
-from activebroker.events import dump
+from activebroker.events import Batch, dump
 from activebroker.filters import Envelope, Failure, RunResult
+from activebroker.filters.runners.transformer import Transformer
+from activebroker.filters.shipping.signed_envelope import PYTHON_VERSION
 from activebroker.node.dataplane.stage.effect_failure import failed
 from activebroker.node.effects import (
     ChangeFilter,
@@ -85,6 +89,9 @@ class Seat(Protocol):
 
     def leave(self) -> None: ...
 
+    def transformer(self, envelope: Envelope) -> tuple[Transformer | None, float]:
+        """Of an exact transform, with the bytes that it may forward for one event."""
+
 
 class _NotLoaded(ActiveBrokerError):
     """Its text has the class of the real error."""
@@ -127,6 +134,8 @@ class Supervisor:
         self._forgot = False  # the history has grown too long without a snapshot
         self._is_tentative = False  # the last job of the history may be done anew
         self._notes: list[Failure] = []  # for the next result
+        self._transformer: tuple[Transformer | None, float] | None = None
+        self._streams: dict[str, Batch] = {}  # an empty batch of each that it has transformed
 
     @property
     def loads_at_once(self) -> bool:
@@ -149,10 +158,14 @@ class Supervisor:
     def carry_out(self, work: Work) -> list[Answer]:
         envelope = work.envelope if isinstance(work, ChangeFilter) else self._envelope
         try:
+            if envelope.transform and (done := self._transformed(work)) is not None:
+                return [done]
             if isinstance(work, RunStage) and self._seated is envelope:
                 return self._run(work)
             if isinstance(work, ChangeFilter):
                 self._admit(envelope)
+                if work.prepares and envelope.lineage.migration and self._streams:
+                    self._run(RunStage(work.stage, (*self._streams.values(),)))  # for instances
             if (answers := self._without_worker(work, envelope)) is not None:
                 return answers
             if self._seated and self._seat_is_wrong(envelope):
@@ -189,13 +202,31 @@ class Supervisor:
         return envelope is not self._seated and not self._seat.admit(envelope)
 
     def _is_data(self, envelope: Envelope) -> bool:
-        """Whether the filter is no more than its predicate, unless that raises."""
+        """Whether the filter is no more than its predicate and expressions, unless they raise."""
         spec = self.spec
         if isinstance(spec.role, PartRole) or spec.successor is not None or envelope.shares:
             return False
-        return isinstance(spec.role, BranchRole) or (
-            envelope.exact and not envelope.lineage.carries
-        )
+        exact = envelope.exact or (bool(envelope.transform) and envelope.python == PYTHON_VERSION)
+        return isinstance(spec.role, BranchRole) or (exact and not envelope.lineage.carries)
+
+    def _transformed(self, work: Work) -> WorkDone | None:
+        if not (isinstance(work, RunStage) and work.items and self._is_data(self._envelope)):
+            return None
+        self._transformer = self._transformer or self._seat.transformer(self._envelope)
+        (transformer, most), result = self._transformer, RunResult()
+        if isinstance(last := work.items[-1], str):
+            self._streams.pop(last, None)
+        if transformer is None or (self._workers and isinstance(last, str)):  # it ends an instance
+            return None
+        for batch in (item for item in work.items if not isinstance(item, str)):
+            made, unsure = transformer.apply(batch, most)
+            if unsure:
+                return None
+            result.forward(*made)
+            most -= sum(each.nbytes for each in made)
+            if batch.supplier not in self._streams and not isinstance(last, str):
+                self._streams[batch.supplier] = batch.copy_of([])
+        return WorkDone(work.stage, result)
 
     def _without_worker(self, work: Work, envelope: Envelope) -> list[Answer] | None:
         if self._workers or not (self._is_data(self._envelope) and self._is_data(envelope)):
@@ -216,6 +247,7 @@ class Supervisor:
 
     def _changed(self, envelope: Envelope) -> None:
         self._envelope, self.spec = envelope, replace(self.spec, envelope=envelope, successor=None)
+        self._transformer, self._streams = None, self._streams if envelope.transform else {}
 
     def _run(self, work: RunStage, attempts: int = DEATHS // 2) -> list[Answer]:
         commits = self._envelope.commits

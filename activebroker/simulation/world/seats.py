@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import ClassVar
 
 from activebroker.core.errors import FilterCrashed
+from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope
+from activebroker.filters.runners.transformer import Transformer
 from activebroker.node.execution.block_store import Store
 from activebroker.node.execution.executor import Executor, Unpack, python_runner
 from activebroker.node.execution.jobs import CELLS, MARK, Job, Outcome, Residents
@@ -53,6 +56,9 @@ class DyingSeat:
 
     def admit(self, envelope: Envelope) -> bool:
         return True
+
+    def transformer(self, envelope: Envelope) -> tuple[Transformer | None, float]:
+        return Transformer.of(envelope, TypeRegistry().resolve(envelope.output)), math.inf
 
     def take(self, envelope: Envelope, apart: bool) -> None:
         self.leave()
