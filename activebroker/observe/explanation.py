@@ -67,6 +67,8 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
         table.add_row("derived from", plain(", ".join(channel.branches) or channel.parent or ""))
     table.add_row("predicate", plain(channel.predicate or "", "bold green"))
     table.add_row("exact", "yes" if channel.exact else "no")
+    if channel.fields is not None:
+        table.add_row("fields sent", plain(", ".join(channel.fields) or "none"))
     if channel.pushed_keys:
         table.add_row("keys upstream", plain(channel.pushed_keys))
     table.add_row("asked for", plain(channel.asked))

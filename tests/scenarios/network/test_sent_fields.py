@@ -33,8 +33,8 @@ def low(scene, at, parent="x"):
     return f"{parent}.low"
 
 
-def subscribe(scene, host, channel, *fields, where="TRUE"):
-    intake = scene.host(host).open_inlet(inlet := next(INLETS), None)
+def subscribe(scene, host, channel, *fields, where="TRUE", pace=None):
+    intake = scene.host(host).open_inlet(inlet := next(INLETS), pace)
     interest = Interest(Predicate.parse(where).to_json(), fields=parse(fields or None))
     scene.ask(host, Subscribe(channel, host, inlet, interest=interest))
     return intake
@@ -104,6 +104,23 @@ def test_a_supplier_keeps_whole_what_it_may_publish_again():
     node = source.host.node
     ((_, batch),) = node.departure._events_of(node.peers.link("west", 0).unacknowledged_bodies())
     assert (len(batch), batch.projection) == (2, None)
+
+
+def test_a_narrow_backlog_that_moves_to_its_supplier_stays_retained_whole():
+    scene = Scene()
+    source = scene.supplier("east", "s")
+    intake = subscribe(scene, "west", channel := low(scene, "atlanta"), "blob", pace=1.0)
+    for _ in range(60):
+        source.publish(1, blob=300_000)
+    scene.net.run_for(2)
+    scene.move(channel, "supplier")
+    plane = source.host.node.plane
+    while len(got(intake)) < 60:
+        waiting = (chunk for stage in plane.stages.values() for chunk in stage.waiting())
+        retained = plane.outlets[source.outlet].subscribers[channel].retained
+        assert {e.upto for e in waiting if e.batch.projection} <= {at for _, at, _ in retained}
+        scene.net.run_for(1)
+    assert [seq for seq, _ in got(intake)] == list(range(60))
 
 
 def test_a_node_with_too_many_projections_sends_all_fields(monkeypatch):

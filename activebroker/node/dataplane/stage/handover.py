@@ -89,6 +89,12 @@ class Handover(Job):
 
     def cover_first(self, buffer: Iterable[Item]) -> None:
         """It has moved to its suppliers, where its first checkpoint ends all retention. That has to
-        cover the buffer of suppliers that are not here: their names may open again elsewhere."""
+        cover the buffer of suppliers that are not here: their names may open again elsewhere.
+        And events that lack fields: only the retained ones can be published again."""
         here = {flow.supplier for flow in self._inlet.flows.values()}
-        self._checkpointer.first(offsets_after(e for e in buffer if supplier_of(e) not in here))
+        covered = (e for e in buffer if supplier_of(e) not in here or _is_cut(e))
+        self._checkpointer.first(offsets_after(covered))
+
+
+def _is_cut(item: Item) -> bool:
+    return isinstance(item, Chunk) and item.batch.projection is not None
