@@ -20,7 +20,6 @@ from predicate_extract.algebra.work import TooMuchWork, bounded
 from predicate_extract.analysis.effects.escapes import fields_read, forwards_once
 from predicate_extract.analysis.effects.fields import Reader, field_uses
 from predicate_extract.analysis.effects.side_effects import may_change_something
-from predicate_extract.analysis.effects.usage import Usage
 from predicate_extract.analysis.filters import Analysis, Found
 from predicate_extract.analysis.interpreter.paths import Hazards
 from predicate_extract.analysis.mappers import Mapper, MapperAnalysis, MapperOutputs
@@ -28,6 +27,7 @@ from predicate_extract.analysis.outputs import outputs_of
 from predicate_extract.analysis.source.function import Code, code_of
 from predicate_extract.analysis.source.trusted import Source, trusted_source
 from predicate_extract.analysis.transforms import Transforms
+from predicate_extract.analysis.usage import Usage
 from predicate_extract.analysis.values.content import Content, is_frozen
 from predicate_extract.analysis.values.instance import FilterInstance
 from predicate_extract.analysis.values.kinds import Symbol

@@ -60,6 +60,7 @@ def test_a_deployed_filter_outlives_the_command_and_moves_with_its_state(fabric,
     assert answer("channels", "orders.Total")[0]["at"] == "dallas"
 
 
+@pytest.mark.slow
 def test_a_filter_is_deployed_and_upgraded_with_fields(fabric, file):
     fabric.channel("orders", Order)
     target = f"{file}:Total"
