@@ -401,3 +401,15 @@ def test_ids_stay_as_positions_have_them():
     modified = datetime.fromtimestamp(100.5, UTC)
     meta = {"path": "a/b", "size": 3, "e_tag": '"e"', "last_modified": modified}
     assert _version(meta).id.hex() == "662d83adc223e0eb"
+
+
+def test_only_wanted_columns_are_fetched(s3):
+    noise = [random.Random(n).randbytes(4000) for n in range(2000)]
+    pq.write_table(pa.table({"n": range(2000), "noise": noise}), file := pa.BufferOutputStream())
+    s3.store.put("a.parquet", data := file.getvalue().to_pybytes())
+    with Relay(s3.port) as relay, ab.Fabric() as fabric:
+        rows = fabric.channel("rows", ab.Json)
+        events = iter(rows.subscribe(fields=["n"], timeout=PATIENCE))
+        rows.add_source(s3.url("", endpoint=relay.endpoint))
+        assert all(next(events).content == {"n": n} for n in range(2000))
+    assert relay.bytes < len(data) / 10

@@ -511,3 +511,15 @@ def test_a_process_asks_for_its_router_again(broker: Broker) -> None:
         broker.die()
         broker.start()
         assert [each.clients for each in fabric.routers(over=0)] == [[fabric.node]]
+
+
+@pytest.mark.slow
+def test_a_subscription_comes_back_with_its_fields(broker: Broker) -> None:
+    with ab.connect(broker.address, KEY, name="sink") as fabric:
+        channel = fabric.channel("numbers", ab.Json)
+        events = channel.subscribe(fields=["n"], where="m > 0", timeout=PATIENCE)
+        broker.die()
+        broker.start()
+        eventually(lambda: is_back(fabric))
+        channel.supplier().publish_batch([{"n": n, "m": n, "other": n} for n in range(2)])
+        assert next(iter(events)).content == {"n": 1}

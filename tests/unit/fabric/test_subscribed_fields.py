@@ -1,6 +1,7 @@
 """`subscribe(fields=…)`, and what a projection means for dead letters and upgrades."""
 
 import asyncio
+from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from itertools import count, islice
 from queue import SimpleQueue
@@ -140,6 +141,7 @@ def safe_share(order: Order) -> Share:
     return Share(order.id)
 
 
+@pytest.mark.slow(ci=True)
 def test_narrow_letters_survive_a_restart_and_wait_for_code_that_fits(tmp_path):
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
         orders = fabric.channel("orders", Order)
@@ -181,6 +183,7 @@ def results(events):
 PLACES = pytest.mark.parametrize("place", [{"at": "atlanta"}, {"at": BROKERS, "groups": 2}])
 
 
+@pytest.mark.slow(sample=2)
 @PLACES
 def test_an_added_aggregate_is_none_where_a_narrower_event_waited(orders, place):
     windows, shop = orders.derive(tens(n=Count()), **place), orders.supplier()
@@ -239,3 +242,23 @@ def test_a_late_event_has_the_fields_of_its_window(orders):
     (letter,) = windows.errors
     assert letter.as_dict()["projection"] == ("id", "user.name")
     assert plain([letter.event], 1) == [{"id": 1, "user": {"name": "a"}}]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partial", [False, True])
+def test_narrow_events_wait_in_a_checkpoint_or_at_their_supplier(tmp_path, partial):
+    with ExitStack() as stack:
+        for run in range(2):
+            if not (run and partial):
+                stack.close()
+                fabric = stack.enter_context(ab.Fabric(["atlanta"], data=tmp_path))
+                orders, old = fabric.channel("orders", Order), tens(n=Count(), partial=partial)
+                windows = orders.derive(old, at="atlanta", name="tens", keep=True)
+                shop = orders.supplier("shop", keep=not (run or partial))
+            sell_to_one(shop, 10 * run)
+        windows.upgrade(tens(n=Count(), partial=partial, cents=Sum("cents")))
+        events = windows.subscribe(timeout=30)
+        sell_to_one(shop, 1, 21)
+        shop.close()
+        orders.close()
+        assert results(events) == [(0, 2, None), (10, 1, None), (20, 1, 210)]
