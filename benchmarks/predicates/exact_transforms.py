@@ -123,7 +123,7 @@ def in_stage(filter: ab.Map, cls: Any, rounds: int, rows: int) -> Times:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--events", type=int, default=1_000_000)
+    parser.add_argument("--events", type=int, default=500_000)
     rounds, table = max(1, parser.parse_args().events // BATCH), []
     for place, measure, size in (
         ("channel", on_channel, (rounds, BATCH)),

@@ -12,10 +12,11 @@ from predicate_extract.algebra.predicate import TRUE, Predicate
 from predicate_extract.algebra.syntax import OR, written_name
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 
-# The functions that an output may apply. Others give what only a condition can use, such as True
-# for a match, or look into objects.
+MAX_CASES = 32
 _CASES = ("lower", "upper", "title", "capitalize", "swapcase", "casefold", "encode", "decode")
+_FACTORS = dict.fromkeys(_CASES, 3) | dict.fromkeys(("split", "rsplit", "splitlines"), 16)
 _WIDE = {"format": 1000, **dict.fromkeys(("int", "round", "floor", "ceil", "trunc"), 128)}
+# Those of an output. Others give what only a condition can use, such as True for a match.
 _FUNCTIONS = {
     *(METHODS.keys() - {"keys", "replace", "deep_get", *SET_METHODS}),
     *(name for name, each in FUNCTIONS.items() if each.symbol or name.startswith("path_")),
@@ -89,17 +90,17 @@ def size_of(value: Term | Record, nbytes: int, rows: int) -> float:
                 return rows * (8 + number.bit_length() // 3)
             case Const(it):
                 return rows * (8 + len(str(it)) + (isinstance(it, Decimal) and abs(it.adjusted())))
-            case Call("get" | "item", (Call("dict" | "tuple", items) as table, *rest)):
-                one = sum(map(size, items)) if table.fields() else max(map(size, items), default=0)
-                return one + sum(map(size, rest))
+            case Call("get" | "item", (Call("dict" | "tuple", items), *rest)):
+                largest = max((size(each) for each in items if isinstance(each, Const)), default=0)
+                return largest + sum(
+                    map(size, [*rest, *(e for e in items if type(e) is not Const)])
+                )
             case Call("replace", (text, Const(), Const(str() as new))):
                 return size(text) * (1 + len(new))
             case Call("pow", (base, Const(int() | float() as power))) if abs(power) <= 8:
                 return size(base) * 8
             case Call(name, args) if name in _FUNCTIONS:
-                return (3 if name in _CASES else 1) * sum(map(size, args)) + rows * _WIDE.get(
-                    name, 8
-                )
+                return _FACTORS.get(name, 1) * sum(map(size, args)) + rows * _WIDE.get(name, 8)
         return math.inf
 
     return size(value)

@@ -13,7 +13,7 @@ from typing import Any, is_typeddict
 from predicate_extract.algebra.constants import is_plain
 from predicate_extract.algebra.predicate import Defined, Predicate
 from predicate_extract.algebra.terms import Call, Const, Field, Term
-from predicate_extract.algebra.transforms import Case, ExactTransform, Record, size_of
+from predicate_extract.algebra.transforms import MAX_CASES, Case, ExactTransform, Record, size_of
 from predicate_extract.analysis.interpreter.paths import Env, Frame, Got, GotAll, State
 from predicate_extract.analysis.interpreter.statements import NONE, Point
 from predicate_extract.analysis.outputs import Made, Outputs
@@ -24,7 +24,6 @@ from predicate_extract.analysis.values.instance import FilterInstance
 from predicate_extract.analysis.values.kinds import Choice, Display, Known, Method, Opaque, Value
 from predicate_extract.report import Weaken
 
-MAX_CASES = 32
 _CONTENT = Field(())
 _RAISES = Defined(Call("/", (Const(1), Const(0))))  # stands for a `raise`
 _INEXACT = "transforms", "this is no expression over fields"

@@ -19,7 +19,7 @@ from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events import JSON, Batch, EventType, concat
 from activebroker.events.batch import in_order, int_column
 from activebroker.events.columns.generated import tester
-from activebroker.events.columns.json_text import MOST_DEPTH, is_json
+from activebroker.events.columns.json_text import MOST_DEPTH, ParsedValue, dumps, is_json
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.nested import Struct
 from activebroker.events.paths import present
@@ -31,10 +31,11 @@ from activebroker.filters.shipping.signed_envelope import Envelope
 from predicate_extract import TRUE, Field, PredicateFormatError, Term
 from predicate_extract.algebra import projection
 from predicate_extract.algebra.transforms import Record, size_of
-from predicate_extract.backends.values import Values, as_list
+from predicate_extract.backends.values import MANY, Values, as_list
 
 log = logging.getLogger(__name__)
-MOST_BYTES = 128 << 20  # by `size_of`, for a batch; beyond it the filter runs, with its limits
+# By `size_of`, for a batch. Beyond it the code runs, within its limits.
+MOST_BYTES, MOST_OF_MEMBERS = 256 << 20, 32 << 20
 _tester = lru_cache(maxsize=256)(tester)
 
 
@@ -44,7 +45,7 @@ class Transformer:
     def __init__(self, envelope: Envelope, output: EventType) -> None:
         exact = unpacked(envelope.transform)
         self._cases, self._envelope, self._output = exact.cases, envelope, output
-        self._kind = kind_at(output)
+        self._kind, self._room = kind_at(output), MOST_OF_MEMBERS if envelope.author else MOST_BYTES
         outputs = [case.output for case in exact.cases]
         self._growth = [max(size_of(e, *unit) for e in outputs) for unit in ((1, 0), (0, 1))]
         paths = [tuple(map(str, each.path)) for each in exact.fields()]
@@ -79,7 +80,7 @@ class Transformer:
         """The output, of at `most` so many bytes; and the rows that are left to the filter."""
         (for_byte, for_row), input = self._growth, self._envelope.input
         is_known = input and batch.type.whole.fingerprint == input.fingerprint
-        is_small = for_byte * batch.nbytes + for_row * len(batch) <= MOST_BYTES
+        is_small = for_byte * batch.nbytes + for_row * len(batch) <= self._room
         try:
             if is_known and is_small and batch.type.has(self._paths):
                 made, unsure = self._apply(batch)
@@ -99,9 +100,7 @@ class Transformer:
             rows = (batch := batch.project(self._paths)).columns
         whole, made, places = Values(rows), [], []
         tests = [None if case.when == TRUE else whole.of(case.when) for case in self._cases]
-        free = np.ones(
-            len(batch), np.bool_
-        )  # so that a row has one output, whoever wrote the cases
+        free = np.ones(len(batch), np.bool_)  # one output a row, whoever wrote the cases
         free[list(whole.unsure)] = False
         for case, test in zip(self._cases, tests, strict=True):
             at = (free if test is None else free & np.asarray(test, np.bool_)).nonzero()[0]
@@ -120,15 +119,18 @@ class Transformer:
         output = self._output
         if isinstance(self._kind, Struct):
             content = _fields(record, self._kind, values, batch.type)
+        elif record.extends or len(at) < MANY or not record.fields:
+            dicts = _json(record, values, MOST_DEPTH)
+            content = [] if values.unsure else JSON.codec.encode(dicts)
         else:
-            content = _json(record, values, MOST_DEPTH)
+            content = _texts(record, values)
         if values.unsure:
             return None
         if isinstance(batch, SmallBatch) and output.listed:
             header = [_taken(list(each), at) for each in batch.lists[:2]]
             return SmallBatch(batch.supplier, output, [*header, *map(as_list, content)])
         arrays = [int_column(_taken(each, at)) for each in (batch.seqs, batch.times)]
-        arrays += _arrays(content, self._kind) if self._kind else JSON.codec.encode(content)
+        arrays += _arrays(content, self._kind) if self._kind else content
         columns = pa.RecordBatch.from_arrays(arrays, schema=output.batch_schema)
         return Batch(batch.supplier, output, columns, tombstones=batch.tombstones_at(at))
 
@@ -166,20 +168,31 @@ def _arrays(parts: list[Any], kind: Any) -> list[pa.Array]:
     return [its.encode(part) if isinstance(part, list) else part for part, its in pairs]
 
 
-def _json(value: Term | Record, values: Values, room: int) -> list[Any]:
-    """JSON values, but for the unsure rows."""
+def _texts(record: Record, values: Values) -> list[pa.Array]:
+    """The column of `Json` contents, without a dict for each."""
+    columns = {name: _json(each, values, MOST_DEPTH - 1) for name, each in record.fields}
+    parts: list[Any] = []
+    for name, column in () if values.unsure else columns.items():
+        is_int = not isinstance(column, list) and column.type == pa.int64()
+        texts = column.cast(pa.string()) if is_int else ParsedValue().encode(as_list(column))
+        parts += [("," if parts else "{") + f"{dumps(name).decode()}:", texts.fill_null("null")]
+    return parts and [pc.binary_join_element_wise(*parts, "}", "").cast(pa.large_binary())]
+
+
+def _json(value: Term | Record, values: Values, room: int) -> Any:
+    """An array or a list of JSON values, but for the unsure rows."""
     if isinstance(value, Record):
         first = _json(Field(()), values, room) if value.extends else [{}] * len(values.rows)
         made = list(map(dict.copy, first))
         for name, each in value.fields:
-            deque(map(setitem, made, repeat(name), _json(each, values, room - 1)), 0)
+            deque(map(setitem, made, repeat(name), as_list(_json(each, values, room - 1))), 0)
         return made
     if isinstance(found := values.of(value), list):
         if not is_json(found, room + 1):
             values.doubt([not is_json(each, room) for each in found])
     elif found.type == pa.float64():
         values.doubt(pc.invert(pc.is_finite(found)).fill_null(False))
-    return as_list(found)
+    return found
 
 
 def _extends(value: Term | Record) -> bool:

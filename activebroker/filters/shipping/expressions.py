@@ -16,7 +16,7 @@ from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.transforms.map import Map
 from predicate_extract import Call, Const, Defined, Extraction, Field, Predicate, Term
 from predicate_extract.algebra.schema import find
-from predicate_extract.algebra.transforms import Case, ExactTransform, Record
+from predicate_extract.algebra.transforms import MAX_CASES, Case, ExactTransform, Record
 from predicate_extract.algebra.wire import to_limited_json
 from predicate_extract.errors import PredicateTooLarge
 
@@ -56,6 +56,8 @@ def unpacked(text: str) -> ExactTransform:
         if not (isinstance(when, Predicate) and isinstance(record := _record(output), Record)):
             raise ValueError("this is no case of a transform")
         cases.append(Case(when, record))
+    if len(cases) > MAX_CASES:
+        raise ValueError("these are too many cases")
     return ExactTransform(tuple(cases))
 
 

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 import activebroker as ab
-from activebroker.events import JSON, Batch, EventType, TypeRegistry, encode
+from activebroker.events import JSON, Batch, EventType, TypeRegistry, concat, encode
 from activebroker.filters import (
     Envelope,
     FilterRunner,
@@ -166,11 +166,20 @@ def test_generated_transforms(seed: int, tmp_path: Path) -> None:
     if not (envelope := packed(ab.Map(names["made"], output=output), type_)).transform:
         assert seed in (10, 12) or seed >= 16, source
         pytest.skip("it has a path that always raises, or too many")
-    for count, odd in ((1, 0.5), (12, 0.4), (20, 0.3), (140, 0.05)):
+    for count, odd in ((1, 0.5), (12, 0.4), (20, 0.3), (200, 0.03)):
         contents: list[Any] = rows(rng, count, odd)
         if is_json:
             contents = [{k: v for k, v in vars(e).items() if v != ""} for e in contents]
         assert compare(envelope, encode(type_, contents, "a", 5, list(range(count)))) == 0, source
+
+
+@pytest.mark.parametrize("count", [3, 300])
+def test_json_has_the_bytes_that_the_code_writes(count: int) -> None:
+    envelope = packed(ab.Map(lambda o: {'"é': o.s, "j": o.j, "x": o.x / 3, "in": {"b": o.b}}))
+    batch = encode(ROW, rows(Random(1), count, 0.3), "a", 0, 0)
+    code = msgspec.structs.replace(envelope, transform="")
+    expected = FilterRunner.of(unpack(envelope, KEY), code, "c").run([batch])
+    assert Transformer(envelope, JSON).apply(batch, math.inf)[0] == [concat(expected.batches)]
 
 
 def test_half_of_the_corpus_is_exact() -> None:
@@ -224,7 +233,9 @@ def test_what_needs_its_code(function: Any) -> None:
 )
 def test_costly_or_unknown_expressions_are_left_to_the_code(term: Term) -> None:
     text = Defined(Call("tuple", (Call("tuple", (TRUE, Call("dict", (Const("a"), term)))),)))
-    envelope = msgspec.structs.replace(packed(ab.Map(dict), JSON), transform=text.to_json())
+    envelope = msgspec.structs.replace(
+        packed(ab.Map(dict), JSON), transform=text.to_json(), author="member"
+    )
     batch = encode(JSON, [{"i": 3, "s": "abc"}] * 200, "a", 0, 0)
     made, unsure = Transformer(envelope, JSON).apply(batch, math.inf)
     assert (made, len(unsure)) == ([], 200)
