@@ -13,8 +13,8 @@ from activebroker.events import TypeDescription, schema_of
 from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.matching.assumptions import contradicts
-from activebroker.matching.interest import MOST_CLOCKS, interest_in, projected
-from predicate_extract import TRUE, PredicateFormatError, intersection, precondition
+from activebroker.matching.interest import MOST_CLOCKS, Clock, Paced, interest_in, projected
+from predicate_extract import TRUE, Field, PredicateFormatError, intersection, precondition
 from predicate_extract.algebra.projection import text
 
 
@@ -24,14 +24,38 @@ def demand(channel: Derived) -> Interest:
         return EVERYTHING
     wanted = union(inlet.interest for inlet in channel.inlets.values())
     envelope = channel.envelope
-    if wanted.paced is not None and not envelope.exact:
-        wanted = replace(wanted, paced=None)
+    paced = wanted.paced and _paced(wanted.paced, channel)
+    wanted = replace(wanted, paced=None)
     # Other filters encode what they forward anew, for which they need whole contents.
     passes_rows = envelope.passes_on and envelope.only_looks and envelope.projection is not None
     fields, wanted = wanted.fields if passes_rows else None, projected(wanted, None)
-    if wanted == EVERYTHING or envelope.exact or (channel.type.untyped and envelope.only_looks):
-        return projected(wanted, fields)
-    return projected(_rewritten(wanted, envelope.outputs, envelope.output, envelope.input), fields)
+    is_unchanged = envelope.exact or (channel.type.untyped and envelope.only_looks)
+    if wanted != EVERYTHING and not is_unchanged:
+        wanted = _rewritten(wanted, envelope.outputs, envelope.output, envelope.input)
+    return replace(wanted, fields=fields, paced=paced)
+
+
+def _paced(paced: Paced, channel: Derived) -> Paced | None:
+    """The same need in terms of the filter's input; None if only its code can tell the times."""
+    envelope = channel.envelope
+    if envelope.exact or (envelope.decided and channel.type.untyped):
+        return paced
+    is_plain = envelope.decided and envelope.transform
+    if not is_plain or not envelope.outputs or any(clock.within for clock in paced.clocks):
+        return None
+    wanted = _rewritten(paced.wanted, envelope.outputs, envelope.output, envelope.input)
+    if wanted.whole == TRUE:
+        return None
+    clocks, terms = [], envelope.outputs[0].unpack().fields
+    for clock in paced.clocks:
+        match clock.tracking.field and terms.get(clock.tracking.field, TRUE):
+            case None:  # the time of publication stays
+                clocks.append(clock)
+            case Field((str() as name,)):
+                clocks.append(Clock(replace(clock.tracking, field=name)))
+            case _:
+                return None
+    return Paced(wanted, tuple(clocks))
 
 
 def hindrance(channel: Derived) -> str:

@@ -24,6 +24,10 @@ class Tracking(msgspec.Struct, frozen=True, omit_defaults=True):
     unit: str = "s"  # these two say which values are times: see `TimeScale`
     last: int = LAST_NUMBER
 
+    @property
+    def has_unit(self) -> bool:
+        return (self.unit, self.last) != ("s", LAST_NUMBER)
+
 
 @dataclass(frozen=True)
 class EventTimeProgress:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pyarrow as pa
 
-from activebroker.events import EventType
-from predicate_extract import Call, Defined, Field, Output, Predicate, Term
+from activebroker.events import JSON, EventType
+from predicate_extract import Call, Defined, Extraction, Field, Output, Predicate, Term
 from predicate_extract.algebra.schema import family_of_term
 
 _UNCONVERTED = (pa.int64(), pa.bool_(), pa.string(), pa.binary())
@@ -32,6 +32,31 @@ class PackedOutput(msgspec.Struct, frozen=True):
         read = ((name, Predicate.from_json(text)) for name, text in self.fields)
         terms = {name: each.of for name, each in read if isinstance(each, Defined)}
         return Output(Predicate.from_json(self.when), terms)
+
+
+def is_decided(found: Extraction, input: EventType, output: EventType) -> bool:
+    """Whether a filter of `Json`, or a transform, never fails where its predicate is true."""
+    if (transform := found.transform) is None:
+        return found.exact and input is output is JSON
+    if input.untyped or output.untyped or transform.can_raise or len(transform.cases) != 1:
+        return False
+    (case,) = transform.cases
+    terms = dict(case.output.fields)
+    fit = all(_always_fits(terms.get(each.name), input.schema, each) for each in output.schema)
+    return fit and case.when == found.predicate
+
+
+def _always_fits(term: object, inputs: pa.Schema, column: pa.Field) -> bool:
+    if isinstance(term, Field) and len(term.path) == 1 and term.path[0] in inputs.names:
+        source = inputs.field(term.path[0])
+        is_alike = (source.type, source.metadata) == (column.type, column.metadata)
+        return bool(is_alike and source.nullable <= column.nullable)
+    if column.metadata or not isinstance(term, Term):
+        return False
+    if isinstance(term, Predicate):
+        return bool(column.type == pa.bool_())
+    made = family_of_term(term, inputs), column.type
+    return made in (("float", pa.float64()), ("str", pa.string()))  # an integer may overflow
 
 
 def _stored(term: Term, inputs: pa.Schema, column: pa.Field) -> Term | None:

@@ -44,7 +44,7 @@ from activebroker.filters.shipping.event_time import alignment_of, tracking_of
 from activebroker.filters.shipping.expressions import expressions_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.findings import findings_of
-from activebroker.filters.shipping.outputs import PackedOutput
+from activebroker.filters.shipping.outputs import PackedOutput, is_decided
 from activebroker.filters.shipping.partitioning import check_partitioned
 from activebroker.filters.shipping.projection import Usage, sent
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
@@ -150,6 +150,7 @@ def pack(
         reads=_reads(extraction, input_type) if spec.output is None and not keyed else None,
         in_step=in_step and not (keyed or commits or spec.lineage.counts),
         outputs=outputs,
+        decided=outputs is not None and not calls and is_decided(extraction, input_type, output),
         stateful=extraction.stateful,
         shared=spec.cls.shared or bool(parents),
         on_error=spec.cls.on_error,

@@ -79,6 +79,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     projection: Projection = None  # the fields that it needs for itself
     passes_on: bool = True  # its output may be its input, so it also needs what subscribers need
     transform: str = ""  # if it is an exact transform: see `expressions.py`
+    decided: bool = False  # even if not `exact`, it forwards wherever its predicate is true
     needs: Needs = Needs()
     author: str = ""  # the invited member whose code it is; empty for a holder of the fabric's key
     identity: str = ""  # of a named filter: equal in each run of its program, unlike `body`
@@ -129,8 +130,9 @@ def signed(envelope: Envelope, key: bytes, **changes: Any) -> Envelope:
         changes["author"] = member
     changed = msgspec.structs.replace(envelope, **changes)
     # Earlier releases still read an envelope that has nothing new.
+    is_timed = changed.decided or (changed.tracking and changed.tracking.has_unit)
     if changed.version == OLDEST_VERSION and (
-        changed.fields or changed.transform or changed.projection is not None
+        is_timed or changed.fields or changed.transform or changed.projection is not None
     ):
         changed = msgspec.structs.replace(changed, version=PAYLOAD_VERSION)
     return msgspec.structs.replace(changed, signature=_sign(changed, key))

@@ -5,14 +5,20 @@ import json
 import random
 import zlib
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from brokers_for_tests import until
 
 import activebroker as ab
+from activebroker.events import EventType
+from activebroker.filters.event_time.progress import Tracking
+from activebroker.matching.interest import Clock, Interest, Paced
+from activebroker.records.json_blocks import JsonMessages
+from activebroker.records.pacing import pacing
 from activebroker.windows import Aggregate, Count, Tumbling
+from predicate_extract import TRUE, Predicate
 
 ROWS, SIZE, LATENESS = 1200, 100, 20
 
@@ -98,6 +104,7 @@ def test_a_relay_and_filters_serve_windows_with_different_times(fabric):
     assert [each.outcome() for each in windows] == plain
 
 
+@pytest.mark.slow
 def test_moves_and_a_plain_subscriber_change_no_result(fabric):
     channel, parts = fabric.channel("trips", Trip), [trips(400 * n, 400) for n in range(4)]
     upper = channel.derive(lambda trip: trip.zone > 0, at="dallas")
@@ -136,6 +143,55 @@ def test_a_filter_whose_code_decides_gets_all_and_says_why(fabric):
         assert "needs the times" in why(fabric, upper)
     channel.close()
     assert window.outcome() == expected(zones(rows))
+
+
+@dataclass(frozen=True)
+class Ride:
+    at: int | None
+    fare: float
+
+
+@dataclass(frozen=True)
+class Huge:
+    at: int | None
+    fare: int
+    product: int
+
+
+def ride(trip: Trip) -> Ride | None:
+    return Ride(trip.start, trip.fare / 1) if trip.zone > 0 else None
+
+
+def huge(trip: Trip) -> Huge:
+    return Huge(trip.start, trip.fare, (8 - trip.zone) * 2**60)  # zone 0 overflows
+
+
+@pytest.mark.parametrize(("function", "is_thinned"), [(ride, True), (huge, False)])
+def test_a_transform_gets_few_rows_unless_it_may_fail(fabric, function, is_thinned):
+    channel, rows = fabric.channel("trips", Trip), trips()
+    window = Window(channel.map(function, at="dallas"), "at")
+    with channel.supplier("cab") as cab:
+        publish(cab, rows)
+        assert (max(sent(fabric)) < ROWS / 10) == is_thinned
+    channel.close()
+    assert window.outcome() == expected(zones(rows))
+
+
+@pytest.mark.parametrize("from_file", [False, True])
+def test_an_event_on_which_a_filter_of_json_raises_advances_no_time(fabric, tmp_path, from_file):
+    channel, rows = fabric.channel("trips", ab.Json), trips()
+    upper = channel.derive(lambda trip: trip["zone"] > 0, at="dallas")
+    window = Window(upper, is_json=True)
+    rows[100] = {"start": 10**6, "fare": 0}
+    if from_file:
+        assert read(channel, tmp_path / "trips.jsonl", rows) < ROWS / 10
+    else:
+        with channel.supplier("cab") as cab:
+            publish(cab, rows, is_json=True)
+            assert max(sent(fabric)) < ROWS / 10
+        channel.close()
+    assert window.outcome() == expected(zones(rows[:100] + rows[101:]))
+    assert [each.seq for each in upper.errors] == [100]
 
 
 def test_a_log_sends_few_rows(fabric, tmp_path):
@@ -197,9 +253,20 @@ def test_times_in_json(fabric, tmp_path, field, spelled):
     assert window.outcome() == expected(rows)
 
 
+@pytest.mark.parametrize("field", ["start", None])
+def test_of_messages_only_those_that_advance_time_are_parsed(field):
+    """As Kafka gives them, with timestamps of their own."""
+    times = [5, 9, 7, 1, 8, 20, 12, 13]
+    rows = [asdict(Trip(n, 99 * (n == 3), 0, at, 0)) for n, at in enumerate(times)]
+    block = JsonMessages([json.dumps(row).encode() for row in rows])
+    need = Paced(Interest(Predicate.parse("fare = 99").to_json()), (Clock(Tracking(field)),))
+    with pacing(need, block, times):
+        assert block.decode(EventType.of(Trip), TRUE).rows.tolist() == [1, 3, 5]
+
+
 def test_a_bad_record_advances_no_time(fabric, tmp_path):
     channel, rows = fabric.channel("trips", Trip), trips()
-    window = Window(channel)
-    rows[100] |= {"start": 10**6, "fare": "free"}
+    window = Window(channel, fields="all")
+    rows[100] |= {"start": 10**6, "fare": 0, "end": "soon"}
     read(channel, tmp_path / "trips.jsonl", rows)
     assert window.outcome() == expected(rows[:100] + rows[101:])
