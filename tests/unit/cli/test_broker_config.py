@@ -69,7 +69,8 @@ def test_flags_override_it(file):
 def test_it_takes_every_option(file):
     file.write_text("listen = 'x'")
     spelt = {bool: "true", int: "9"}
-    defaults = options(file)
+    assert options(file)["compression"] is None  # a boolean, whose default is automatic
+    defaults = options(file) | {"compression": False}
     names = inspect.signature(broker).parameters.keys() - {"config", "context", "log_format"}
     file.write_text("".join(f"{n} = {spelt.get(type(defaults[n]), repr('y'))}\n" for n in names))
     file.chmod(0o600)
