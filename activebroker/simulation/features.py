@@ -75,6 +75,7 @@ class Feature(StrEnum):
     FIELDS = auto()  # of subscriptions
     PROJECTED = auto()  # filters with `fields=`
     EXACT_TRANSFORM = auto()
+    PUSHDOWN = auto()  # of predicates, fields and times, through the first filters
 
 
 F = Feature
@@ -113,6 +114,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.FIELDS: 0.3,
     F.PROJECTED: 0.25,
     F.EXACT_TRANSFORM: 0.12,
+    F.PUSHDOWN: 0.25,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),

@@ -11,11 +11,13 @@ from contextlib import contextmanager
 from functools import partial
 
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
+from activebroker.filters.runners.transformer import Transformer
 from activebroker.matching import key_set
 from activebroker.node.dataplane import folds, stream_receiver, stream_sender
 from activebroker.node.dataplane.block_cache import SWEEP
 from activebroker.node.dataplane.flow import subscribers
 from activebroker.node.dataplane.state_transfer import AHEAD
+from activebroker.records import decoding
 from activebroker.simulation.actors import dead_letters, event_time
 from activebroker.simulation.actors.committed_output import STEPS, Committed
 from activebroker.simulation.actors.consumer_groups import Groups
@@ -109,7 +111,7 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
 @contextmanager
 def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
     """Let a small and short run reach the code for large and long ones."""
-    low: dict[tuple[object, str], float] = {}
+    low: dict[tuple[object, str], float] = {(Transformer, "LEAST_ROWS"): 2, (decoding, "_FEW"): 1}
     if scenario.job and scenario.job.blooms:
         low[key_set, "MOST_LISTED"] = 2
     if least := scenario.options.shared_from:

@@ -157,8 +157,8 @@ class Chain:
     def log(self, parent: str, name: str, place: int) -> Script[None]:
         home = pick(self._users.brokers, place) or ""
         self._world.make_home(home)
-        envelope = code.plain(All, READING)
-        yield from self.add(Derive(parent, name, envelope, home, "", log=LogSpec(name, 0)))
+        envelope, spec = code.plain(All, READING), LogSpec(name, 0, compression=place % 2 == 1)
+        yield from self.add(Derive(parent, name, envelope, home, "", log=spec))
 
     def _derive(self, link: Link, depth: int) -> Script[None]:
         packed, parent = code.packed(self._codes[link.kind]), self.name_at(depth)

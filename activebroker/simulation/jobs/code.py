@@ -207,7 +207,8 @@ def _class(code: Code, version: int, table: Any) -> Any:
     elif code.consistency:
         own["total"] = Shared(0, code.consistency)
     mixins: list[type] = [functions.Awaiting] * code.awaits
-    mixins += [filters.Odd if _spare(code, version) == "odd" else filters.Even] * code.projects
+    is_odd = _spare(code, version) == "odd"
+    mixins += [filters.Odd if is_odd else filters.Even] * (code.projects or code.kind == "exact")
     if code.reads:
         is_plain = (code.kind, code.reads) == ("select", "keys")
         mixins.append(functions.Listed if is_plain else functions.Lookup)
@@ -217,7 +218,7 @@ def _class(code: Code, version: int, table: Any) -> Any:
     def of(base: type) -> tuple[type, int]:
         return type(base.__name__, (*mixins, base), own | {"__module__": "types"}), version
 
-    filter = of(CLASSES[code.kind])
+    filter = of(CLASSES.get(code.kind, filters.OddInStep if is_odd else filters.EvenInStep))
     return {"all": filter, "odd": of(filters.EverySecond)} if code.kind == "rules" else filter
 
 

@@ -74,7 +74,7 @@ class HostCrash(Exception):
     """Kills the process that runs the filter, as often as `Job.kills` says."""
 
 
-class Select(FIFOFilter):
+class Gated(FIFOFilter):
     parameters = ("version",)
     kind, gate, fails = "", 0, False  # each link has a subclass that sets these
     failure: type[Exception] = ValueError
@@ -82,6 +82,8 @@ class Select(FIFOFilter):
     def __init__(self, version: int = 0) -> None:
         self.version = version
 
+
+class Select(Gated):
     def enqueue(self, event: Event) -> None:
         gate = event.content.gate
         if self.fails and self.version == 0 and gate == self.gate + POISON:
@@ -91,6 +93,20 @@ class Select(FIFOFilter):
 
     def take(self, event: Event) -> None:
         super().enqueue(event)
+
+
+class EvenInStep(Gated):
+    def enqueue(self, event: Event) -> None:
+        gate, one = event.content.gate, event.content.ones.even
+        if one == 1 and (gate <= self.gate + self.version or gate > self.gate + UNWANTED):
+            super().enqueue(event)
+
+
+class OddInStep(Gated):
+    def enqueue(self, event: Event) -> None:
+        gate, one = event.content.gate, event.content.ones.odd
+        if one == 1 and (gate <= self.gate + self.version or gate > self.gate + UNWANTED):
+            super().enqueue(event)
 
 
 class Even(Select):
@@ -106,14 +122,15 @@ class Odd(Select):
 
 
 class Exact(Select):
-    """Its parameter decides which fields it reads. From group 2 on, only Python has the product."""
+    """With the parameter 1 it may raise, so it needs all fields. From group 2 on, only Python can
+    compute the product."""
 
     output = Reading
     stateless = True
 
     def take(self, event: Event) -> None:
         old = event.content
-        one = old.ones.odd if self.version % 2 else old.ones.even
+        one = 1 + 0 // old.n if self.version == 1 else 1
         group = old.group if old.group * 2**62 >= old.group else -1
         marks = old.marks + " exact|" + old.trace + f"|{self.version}|0"
         self.forward(Reading(old.n, group, old.trace, old.gate, marks, b"", Ones(one, one)))

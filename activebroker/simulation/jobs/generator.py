@@ -14,6 +14,7 @@ from activebroker.simulation.features import Feature, draw_features
 from activebroker.simulation.model.job import (
     ALIGNED,
     FUNCTIONS,
+    IN_STEP,
     OPERATORS,
     STATELESS,
     Job,
@@ -51,6 +52,8 @@ KIND_OF: dict[Feature, Kind] = {
 }
 PLAIN: tuple[Kind, ...] = "select", "twice", "count", "keyed"
 UNPROJECTED = *OPERATORS, "rules", "model", "exact"  # these get no `fields=`
+# The steps after which these features need other fields.
+WIDENS = {"subscribe": [F.FIELDS], "upgrade": [F.PROJECTED, F.EXACT_TRANSFORM]}
 # The first step of a feature always comes, and each of the others in a third of its jobs.
 STEPS: dict[Feature, tuple[Do, ...]] = {
     F.MOVE: ("move", "move", "move", "move sink"),
@@ -207,13 +210,13 @@ class _Chain:
             self._give(lambda e: e.kind != "select", "count", slow=True)
         for _ in range(2 * has(F.PROJECTED)):
             self._give(lambda e: e.kind not in UNPROJECTED, pick(PLAIN), projects=True)
-        if has(F.FIELDS) and rng.random() < 0.4:  # it passes on what subscribers need
-            self._give(lambda e: e.kind == "select", "select")
         if links[0].place < 2:
             self._add("unsaved")
         rng.shuffle(links)
         while not self._is_in_order():
             rng.shuffle(links)
+        if has(F.PUSHDOWN):
+            links[:0] = (Link(kind, rng.randrange(64)) for kind in IN_STEP[: pick((1, 1, 2))])
         return tuple(replace(each, declares=self._declares(each)) for each in links)
 
     def _draw_calls_and_lookups(self) -> None:
@@ -299,10 +302,19 @@ class _Schedule:
             place = place % 2 + 1 if do == "join group" else place
             self._steps.append(Step(at, do, host, object, choice, place))
             self._publish(at - self._turn / 4, pick((1, 3)) * self._turn, 2)
+            if do in WIDENS and any(map(self._has, WIDENS[do])) and rng.random() < 0.7:
+                self._hold_back(at - self._turn / 2)
         for fault in self._faults[:3]:
             self._publish(fault.at - self._turn / 2, self._turn, 2)
         self._publish(max([self._length, *backs]), self._turn, 2)
         return tuple(sorted(self._steps, key=lambda step: step.at)), tuple(self._faults)
+
+    def _hold_back(self, at: float) -> None:
+        """Keep narrow events on their way to a broker, while requests reach it."""
+        brokers, pick = self._options.brokers, self._rng.randrange
+        first = self._rng.choice((brokers + 1, brokers + 1, 1 + pick(brokers)))
+        for other in (n - first - (n > first) for n in range(1, brokers + 1) if n != first):
+            self._faults.append(Fault(at, "cut", first, other, 3 * self._turn, False))
 
     def _publish(self, at: float, over: float, times: int) -> None:
         first, size = self._rng.randrange(64), self._rng.choice((1, 2, 3, 5))

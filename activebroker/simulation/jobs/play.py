@@ -53,6 +53,7 @@ BY_KINDS = {
     F.FLAT_MAP: ("flat_map",),
     F.BATCHES: ("model",),
     F.EXACT_TRANSFORM: ("exact",),
+    F.PUSHDOWN: ("upper",),
 }
 BY_COUNTS = {
     F.DATA: "data writes",

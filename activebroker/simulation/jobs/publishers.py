@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 from collections import Counter, deque
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, field
 from itertools import dropwhile
 from typing import NamedTuple
 
@@ -21,6 +21,8 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import CAUSAL, DIRECT, ConnectorSpec
+from activebroker.records.block import BadRecord
+from activebroker.records.tables import Mappings
 from activebroker.simulation.durable.members import GUEST
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code
@@ -117,6 +119,13 @@ class Readings(Topic):
     def content(self, partition: str, n: int) -> Reading:
         self.on_read(self.records[partition, n])
         return self.records[partition, n]
+
+    def block(self, partition: str, numbers: Sequence[int]) -> Mappings:
+        """A real parser, which leaves out fields, and records that advance no time."""
+        bad = BadRecord(0, b"", "planted")
+        return Mappings(
+            [bad if self.is_bad(n) else asdict(self.content(partition, n)) for n in numbers]
+        )
 
     def append(self, partition: str, reading: Reading) -> None:
         n = self.lengths[partition] + self.is_bad(self.lengths[partition])

@@ -35,6 +35,7 @@ from activebroker.simulation.jobs.publishers import LAST_TIME, connector
 from activebroker.simulation.model.filters import KEY
 from activebroker.simulation.model.job import (
     BATCHES,
+    IN_STEP,
     JOINS,
     MEMBER,
     MEMBERS_HOST,
@@ -159,6 +160,8 @@ class Readers:
     def subscribe(self, step: Step) -> Script[None]:
         """To any channel of the chain; with a `choice`, to a log from its beginning."""
         depth = step.object % (self._job.live + 1)
+        if self._job.fields and step.place % 4:  # where the fewest fields pass
+            depth = sum(each.kind in IN_STEP for each in self._job.links) or depth
         is_past = bool(step.choice) and self._chain.name_at(depth) == "log"
         host = SINK_NAMES[step.host % self._world.options.sinks]
         yield from self._subscribe(host, depth, not is_past, Since(0) if is_past else None)

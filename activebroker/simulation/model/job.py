@@ -32,6 +32,8 @@ Kind = Literal[
     "flat_map",
     "model",  # map_batches
     "exact",  # a transform that runs on columns
+    "upper",  # these two are in step, so they ask only for what their subscribers want
+    "lower",
 ]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 JOINS = "join", "keyed_join", "interval_join"
@@ -40,7 +42,8 @@ OPERATORS = *WINDOWS, "pattern", "interval_join"  # their results are a stream o
 ALIGNED = *OPERATORS, "aligned", "keyed_join"
 SHARED = *ALIGNED, "arrival", "join"
 FUNCTIONS = "map", "flat_map", "model"
-STATELESS = *FUNCTIONS, "select", "twice", "unsaved", "exact"
+IN_STEP: tuple[Kind, ...] = "upper", "lower"
+STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact"
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
 SOURCE, BATCHES = "in", "batches"  # the names of the source, and of the numbered supplier

@@ -40,6 +40,9 @@ class Topic:
     def content(self, partition: str, n: int) -> object:
         return item(n)
 
+    def block(self, partition: str, numbers: Sequence[int]) -> Block:
+        return Numbers(self, partition, numbers)
+
     def is_wanted(self, partition: str, n: int, predicate: Predicate) -> bool:
         """Only the filters that read the content alone are drawn."""
         return not self.is_bad(n) and predicate.matches(self.content(partition, n))
@@ -111,9 +114,7 @@ class TopicSource(Source):
             ]
             if every:
                 seqs, complete = [topic.seq(n) for n in kept], len(kept) == len(every)
-                found.append(
-                    Records(name, Numbers(topic, name, kept), after, seqs, complete=complete)
-                )
+                found.append(Records(name, topic.block(name, kept), after, seqs, complete=complete))
         return found or (None if topic.ends else [])
 
     def commit(self, positions: Mapping[str, Position]) -> None:

@@ -165,7 +165,7 @@ class Trial:
         self.audits, self.names = {}, []
         for name, channel in self.channels.items():
             if F.LOG in self.features:
-                channel.log(self.folder / name, at=self.broker())
+                channel.log(self.folder / name, at=self.broker(), compression=True)
             audit = self.consuming.channel(name, Payment).subscribe(where=f"cents >= {AUDITED}")
             self.audits[name] = Reader(audit)
         for stream in self.streams:
