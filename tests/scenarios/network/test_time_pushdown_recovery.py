@@ -62,8 +62,10 @@ def test_a_forbidden_row_does_not_stand_for_an_allowed_one():
     scene.ask(OWNER, Derive("x", "window", window, "atlanta", OWNER))
     sink = scene.read(ALICE, scene.derive_as(ALICE, window, "atlanta", name="own"))
     scene.offload(source, "dallas")
-    rows = (5000, 1), (1, 0), (500, 1), (2, 0)  # the third makes the fourth late
+    rows = (5000, 1), (11, 0), (500, 1), (12, 0)  # the third makes the fourth late
     items = [Item(n, group, str(n), b"") for n, group in rows]
+    scene.rows["A"] = dict(enumerate(items)) | {item.n: item for item in items}
     source.host.publish(source.outlet, encode(ITEM, items, "A", 0, 0))
     scene.net.run_for(10.0)
-    assert [each.all for batch in sink.intake.batches for each in batch.contents()] == [["1"]]
+    assert [each.all for batch in sink.intake.batches for each in batch.contents()] == [["11"]]
+    assert not scene.leaks

@@ -15,6 +15,7 @@ import activebroker as ab
 from activebroker.events import EventType
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.matching.interest import Clock, Interest, Paced
+from activebroker.patterns import Pattern
 from activebroker.records.json_blocks import JsonMessages
 from activebroker.records.pacing import pacing
 from activebroker.windows import Aggregate, Count, Tumbling
@@ -192,6 +193,19 @@ def test_an_event_on_which_a_filter_of_json_raises_advances_no_time(fabric, tmp_
         channel.close()
     assert window.outcome() == expected(zones(rows[:100] + rows[101:]))
     assert [each.seq for each in upper.errors] == [100]
+
+
+def test_a_pattern_below_a_filter(fabric):
+    channel, rows = fabric.channel("trips", Trip), trips()
+    upper = channel.derive(lambda trip: trip.zone > 0, at="dallas")
+    pattern = Pattern(time="start", lateness=LATENESS).begin("dear", lambda trip: trip.fare > 95)
+    matches = upper.derive(pattern, at="atlanta").subscribe(timeout=30)
+    with channel.supplier("cab") as cab:
+        publish(cab, rows)
+        assert max(sent(fabric)) < ROWS / 10
+    channel.close()
+    counts, _ = expected(zones(rows))
+    assert Counter(each.content.dear.start // SIZE * SIZE for each in matches) == counts
 
 
 def test_a_log_sends_few_rows(fabric, tmp_path):
