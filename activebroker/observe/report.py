@@ -345,12 +345,8 @@ def _identity(row: Node | Derivation | Flow) -> tuple[object, ...]:
 
 
 def _rates(row: Row, before: Row, seconds: float) -> Rates | None:
-    counters = [
-        name
-        for name in row.__struct_fields__
-        if name.endswith(COUNTERS) and name != "selected_bytes"
-    ]
-    counters = [name for name in counters if name != "state_bytes"]
+    counters = [name for name in row.__struct_fields__ if name.endswith(COUNTERS)]
+    counters = [name for name in counters if name not in ("state_bytes", "selected_bytes")]
     growth = {name: getattr(row, name) - getattr(before, name) for name in counters}
     if seconds <= 0 or min(growth.values()) < 0:
         return None
