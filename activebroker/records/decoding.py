@@ -42,7 +42,7 @@ class Parsed(Block):
         target = target_of(type)
         if (paced := self._paced(target)) is not None:
             return paced
-        return self._decoded(target, NO_ROWS if wanted == FALSE else self._wanted(target, wanted))
+        return self._events_at(target, NO_ROWS if wanted == FALSE else self._wanted(target, wanted))
 
     def _paced(self, target: Target) -> Decoded | None:
         pacing, places = PACING.get(), np.arange(len(self.rows))
@@ -52,11 +52,11 @@ class Parsed(Block):
         if found is None:
             return None
         keep, leaders = found
-        decoded = self._decoded(target, places[keep])
+        decoded = self._events_at(target, places[keep])
         # A bad record advances no time, so it may have hidden a leader.
         return decoded if np.isin(self.rows[leaders], decoded.rows).all() else None
 
-    def _decoded(self, target: Target, places: Ints) -> Decoded:
+    def _events_at(self, target: Target, places: Ints) -> Decoded:
         parts: list[Part] = []
         left = places
         if len(places) > _FEW or (target.is_json and len(places)):

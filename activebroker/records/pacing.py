@@ -69,7 +69,7 @@ PACING = ContextVar[Pacing | None]("pacing", default=None)
 @contextmanager
 def pacing(need: Paced | None, block: object, published: Sequence[int] | None) -> Iterator[None]:
     """Let this block leave out more than its predicate rules out."""
-    token = PACING.set(need and Pacing(need, block, published))
+    token = PACING.set(None if need is None else Pacing(need, block, published))
     try:
         yield
     finally:

@@ -88,7 +88,7 @@ class Usage:
         """Follow a part into the parameter `at`; with `own`, the first is the filter. Like the
         other methods, this returns False if it cannot."""
         if type(function) is partial and isinstance(at, int):
-            function, at = function.func, at + len(function.args)
+            at, function = at + len(function.args), function.func
         if forwards(function) and own and part is None:
             self._passes_on = True
             return True

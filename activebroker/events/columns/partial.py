@@ -141,7 +141,7 @@ class PartialJson(JsonObjects):
 
 
 def _kept(value: Any, wanted: Wanted) -> Any:
-    if type(value) is msgspec.Raw and memoryview(value)[:1] == b"{":
+    if type(value) is msgspec.Raw and memoryview(value)[0] == ord("{"):
         value = _members(value)
     if type(value) is not dict:
         return value
