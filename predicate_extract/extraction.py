@@ -176,6 +176,8 @@ def _of_mapper(mapper: Mapper, content: Content) -> Extraction:
                 found = replace(found, outputs=MapperOutputs(content, code_of(function)).outputs())
         if not (mapper.many or target):
             found = _with_transform(found, content, function)
+        if found.transform and found.transform.cases[0].when == TRUE and not content.typed:
+            found = replace(found, predicate=TRUE)  # it drops nothing, so no supplier has to parse
     else:
         name = getattr(function, "__qualname__", type(function).__qualname__)
         weaken = Weaken("no-source", f"{name} is not a plain function", "give a def or a lambda")

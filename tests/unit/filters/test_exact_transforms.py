@@ -182,6 +182,10 @@ def test_json_has_the_bytes_that_the_code_writes(count: int) -> None:
     assert Transformer(envelope, JSON).apply(batch, math.inf)[0] == [concat(expected.batches)]
 
 
+def test_a_map_of_json_that_drops_nothing_has_no_condition() -> None:
+    assert packed(ab.Map(lambda o: {"euros": o["cents"] / 100}), JSON).predicate == TRUE.to_json()
+
+
 def test_half_of_the_corpus_is_exact() -> None:
     cases, exact = [case for case in all_cases() if "transform" in case.constructs], 0
     for case in cases:
