@@ -4,6 +4,7 @@ import random
 from collections import Counter
 
 import pytest
+from msgspec import structs
 from planting_for_tests import Plants, found
 from plants_for_tests import PLANTS as IN_THE_CORE
 from plants_in_connectors_for_tests import PLANTS as IN_CONNECTORS
@@ -12,6 +13,8 @@ from test_key_group_seeds import PLANTS as IN_KEY_GROUPS
 from test_seeds import check, kept, named
 
 from activebroker.core.combinations import combine
+from activebroker.directory.engine.pushdown import Pushdown
+from activebroker.directory.handlers import reconfiguration
 from activebroker.directory.recovery import stretches
 from activebroker.directory.tables import barrier, key_holders
 from activebroker.filters.aligned import aligner
@@ -62,6 +65,24 @@ def _(original):
     return lambda *_: []
 
 
+@PLANTS.add("a subscriber does not wait for its fields", Pushdown, "widen")
+def _(original):
+    def widen(self, channel):
+        before = getattr(channel, "onward", None)
+        after = yield from original(self, channel)
+        only_fields = before and before != channel.onward and before.rows == channel.onward.rows
+        return {} if only_fields else after
+
+    return widen
+
+
+@PLANTS.add("an upgrade does not wait for its new fields", reconfiguration, "_wide")
+def _(original):
+    return lambda graph, channel, new: original(
+        graph, channel, structs.replace(new, projection=channel.envelope.projection)
+    )
+
+
 # The first seed that finds each, in jobs with these features alone. The search continues from
 # there if the traffic has changed.
 FOUND = {
@@ -78,6 +99,8 @@ FOUND = {
     "the versions of a table are not recorded": (9, F.TABLE, F.LARGE_STATE),
     "sync does not wait for the keeper": (3, F.AS_OF),
     "a reader is ahead of its supplier's keys": (13, F.TABLE_KEYS),
+    "a subscriber does not wait for its fields": (27, F.FIELDS, F.PUSHDOWN, F.PROJECTED),
+    "an upgrade does not wait for its new fields": (1, F.PROJECTED, F.UPGRADE),
 }
 
 
@@ -124,6 +147,15 @@ def test_only_what_has_taken_effect_has_met(place, met):
     steps = Step(0.0, "publish", choice=3), Step(0.1, "move", place=place)
     scenario = Scenario(0, Options(rejoining=True), steps, job=Job((Link("log"), Link("count"))))
     assert run(scenario, record=False).met == met
+
+
+@pytest.mark.parametrize("do", ["upgrade", "reconfigure"])
+def test_the_fields_that_are_sent_change(do):
+    steps = Step(0.0, "publish", choice=5, times=3, over=1.0), Step(0.2, do)
+    job = Job((Link("exact"),), suppliers=0, fields=1)
+    outcome = run(Scenario(0, Options(partitions=1), steps, job=job), record=False)
+    assert not outcome.violations and outcome.counts["narrow batches at consumers"]
+    assert outcome.counts["changes of fields at filters"]
 
 
 def test_the_report_shows_the_pair_that_has_not_met():
