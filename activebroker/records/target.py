@@ -16,8 +16,8 @@ from activebroker.events.columns.generated import ABSENT
 from activebroker.events.columns.kinds import Kind, Origin
 from activebroker.events.columns.partial import PartialJson
 from activebroker.events.columns.records import Record
-from activebroker.events.columns.scalars import Decimals
-from activebroker.events.columns.values import Either
+from activebroker.events.columns.scalars import Decimals, Member
+from activebroker.events.columns.values import Either, OneOf
 from activebroker.records.inferred import CELLS, TEXT, Inferred, Shape, keys_of, renamed, shape_of
 from activebroker.records.natives import native_classes, native_column, native_values
 from activebroker.records.spans import Bools, Ints, marked
@@ -72,7 +72,8 @@ class Target:
         self.keys = {name: key for name, key in keys.items() if name in self.kinds}
         self.all_keys = set(keys.values())  # also of the fields that a projection leaves out
         self.names = {key: name for name, key in self.keys.items()}
-        self.decimal_keys = {k for name, k in self.keys.items() if _has_decimals(self.kinds[name])}
+        self.decimal_keys = {k for name, k in self.keys.items() if _has(self.kinds[name], Decimals)}
+        self.tags = {name for name, kind in self.kinds.items() if _has(kind, OneOf, Member)}
         self.raw = self.keys if self.inferred else dict(type.raw_fields)
         model = codec.model if isinstance(codec, Record) else None
         self.is_dict = model is None or model.is_dict
@@ -194,7 +195,8 @@ def parsed_type(type: EventType, fields: Projection) -> EventType:
     target = target_of(type)
     if fields is None or not (target.columnar or target.is_json):
         return type
-    names = {path[0].partition(".")[0] for path in fields}
+    # A Literal or an enum may be all that tells the type's records from others in the same source.
+    names = {path[0].partition(".")[0] for path in fields} | target.tags
     if not target.is_json and names.isdisjoint(target.keys):
         names.update(type.field_names[:1])  # a table without columns has no rows
     return type if names & {TEXT, CELLS} else type.project(tuple((e,) for e in sorted(names)))
@@ -222,9 +224,9 @@ def resumed(function: Callable[[Any], Any], items: Iterable[Any], instead: Any) 
             return results
 
 
-def _has_decimals(kind: Kind) -> bool:
+def _has(kind: Kind, *classes: type[Kind]) -> bool:
     parts = kind.alternatives.values() if isinstance(kind, Either) else getattr(kind, "parts", ())
-    return isinstance(kind, Decimals) or any(map(_has_decimals, parts))
+    return isinstance(kind, classes) or any(_has(each, *classes) for each in parts)
 
 
 def _encoded(kind: Kind, items: list[Any], unfit: Bools | None) -> pa.Array:

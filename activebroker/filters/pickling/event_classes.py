@@ -119,6 +119,12 @@ def struct(
     )
 
 
+def reduce_meta(meta: msgspec.Meta) -> Reduced:
+    """msgspec cannot pickle the constraints of a field."""
+    given = {name: getattr(meta, name) for name in dir(meta) if not name.startswith("_")}
+    return partial(msgspec.Meta, **{k: v for k, v in given.items() if v is not None}), ()
+
+
 def reduce_object(value: Any) -> Any:
     """How a state holds a Struct: msgspec's own way would run `__post_init__` on it again."""
     cls: Any = type(value)

@@ -33,12 +33,13 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 import cloudpickle
+import msgspec
 from cloudpickle import cloudpickle as internals
 
 from activebroker.core import annotated
 from activebroker.filters.pickling.decorators import REDUCERS, Cached, reduce_function
 from activebroker.filters.pickling.enums import mended_enum
-from activebroker.filters.pickling.event_classes import mended
+from activebroker.filters.pickling.event_classes import mended, reduce_meta
 from activebroker.filters.pickling.origins import is_users_own
 from activebroker.filters.pickling.stable_names import by_former_path, is_ours, resolve, stable_name
 from predicate_extract.shapes import shape_of
@@ -129,7 +130,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
         # One dict: cloudpickle's ChainMap is slow to ask.
         theirs = reduce(or_, reversed(cloudpickle.Pickler.dispatch_table.maps))
-        self.dispatch_table = theirs | REDUCERS | annotated.REDUCERS | {CodeType: _reduce_code}
+        ours = {CodeType: _reduce_code, msgspec.Meta: reduce_meta}
+        self.dispatch_table = theirs | REDUCERS | annotated.REDUCERS | ours
         super().__init__(file, protocol=5)
         self._afterwards = afterwards
         self._met: set[str] = set()
