@@ -57,33 +57,13 @@ def answer():
         say(json.dumps(said if isinstance(said, (str, int, list)) else None))
     fabric.close()
 """
-# Joins by an address that is closed then.
-FORWARDED = """
-import socket, threading
-from urllib.parse import urlsplit
+# On one machine tasks reach every broker, so they are given a port that refuses them.
+NO_ROUTE = """
+import socket
 
-def pump(source, target):
-    while data := source.recv(1 << 16):
-        target.sendall(data)
-
-fabric.close()
-hub = urlsplit(sys.argv[1])
-door = socket.create_server(("127.0.0.1", 0))
-
-def forward():
-    try:
-        while True:
-            here, there = door.accept()[0], socket.create_connection((hub.hostname, hub.port))
-            for pair in ((here, there), (there, here)):
-                threading.Thread(target=pump, args=pair, daemon=True).start()
-    except OSError:  # it is closed
-        pass
-
-threading.Thread(target=forward, daemon=True).start()
-fabric = ab.connect(f"tcp://127.0.0.1:{door.getsockname()[1]}", name="driver")
-trades = fabric.channel("trades", Trade)
-door.shutdown(socket.SHUT_RDWR)
-door.close()
+door = socket.socket()
+door.bind(("127.0.0.1", 0))
+type(fabric._membership._host).address = f"tcp://127.0.0.1:{door.getsockname()[1]}"
 """
 # Seconds for a driver to answer: it may start a session, and then wait for a task.
 STARTING = PATIENCE + SPARK_BROKER_START_TIMEOUT
@@ -367,7 +347,7 @@ def test_what_is_to_run_again_and_what_is_not(stage: Stage) -> None:
 
 @pytest.mark.table
 def test_where_tasks_cannot_join_a_job_runs_for_each_micro_batch(stage: Stage) -> None:
-    driver = stage.driver(FORWARDED, OURS, COUNTED, "say()")
+    driver = stage.driver(NO_ROUTE, OURS, COUNTED, "say()")
     driver.line(STARTING)
     assert re.search(r"since tasks cannot join the fabric: .*tcp://127\.0\.0\.1", stage.log())
     assert not stage.brokers() and stage.place() == "spark"

@@ -8,6 +8,7 @@ import activebroker as ab
 from activebroker.connector import register
 from activebroker.core.errors import ActiveBrokerError, JavaNotFound, SparkUnavailable
 from activebroker.spark import java_home, udf
+from activebroker.spark.jobs import executors
 
 
 @dataclass(frozen=True)
@@ -56,3 +57,7 @@ def test_a_java_on_which_its_arrow_fails(version, tmp_path, monkeypatch):
         return
     with pytest.raises(JavaNotFound, match=r"3\.5 needs Java 17.*PySpark 4\.0 or later"):
         java_home()
+
+
+def test_an_executor_with_this_installation_passes_the_probe():
+    assert executors._probe()(0) == executors._version()
