@@ -8,6 +8,7 @@ a sink that keeps nothing; the medians count. Before that, each peer's rows are 
     uv run --group bench python -m benchmarks.spark.dataframes --years 14 --rounds 1    # a look
     uv run --group bench python -m benchmarks.spark.dataframes --years 15 --rounds 40 \\
         --only groupBy --without pandas --building
+    uv run --group bench python -m benchmarks.spark.dataframes --years 15 --only native --cpu
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import sys
 import tempfile
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from time import perf_counter
@@ -28,6 +30,7 @@ from typing import Annotated, Any
 
 import numpy as np
 import pandas as pd
+import psutil
 import pyarrow as pa
 import pyarrow.parquet as pq
 from rich.progress import Progress
@@ -36,6 +39,7 @@ import activebroker as ab
 from activebroker.cli.demo.flights import ORIGINS, days
 from activebroker.spark import apply, transpile_udfs
 from activebroker.spark.jvm.java import java_home
+from activebroker.windows import Aggregate, Count, Hopping, Max, Mean, Tumbling
 from benchmarks.lib.report import plotting
 from benchmarks.lib.tables import Figures, write
 
@@ -189,6 +193,58 @@ def transpiled() -> Iterator[Work]:
         yield Work(name, by_transpiler("activebroker", function, *columns), peers, bounds)
 
 
+@dataclass(frozen=True)
+class Leg:
+    dest: str | None
+    km: float
+
+
+@dataclass(frozen=True)
+class Gain:
+    minutes: int
+
+
+def leg(f: Any) -> Leg:
+    return Leg(f.dest, f.distance * 1.609)
+
+
+def gain(f: Any) -> Gain | None:
+    if f.dep_delay is None or f.arr_delay is None:
+        return None
+    return Gain(f.dep_delay - f.arr_delay)
+
+
+def guarded_leg(f: Any) -> Leg | None:
+    return None if f.distance is None else Leg(f.dest, f.distance * 1.609)
+
+
+def native() -> Iterator[Work]:
+    """Exact transforms and built-in windows."""
+    from pyspark.sql import functions as f
+
+    def work(name: str, filter: object, sql: Way) -> Work:
+        return Work(f"native {name}", lambda df: apply(df, filter), {"SQL": sql}, {"SQL": 1.2})
+
+    def legs(df: Frame) -> Frame:
+        return df.selectExpr("dest", "distance * 1.609D AS km")
+
+    def gains(df: Frame) -> Frame:
+        return df.selectExpr("dep_delay - arr_delay AS minutes").filter("minutes IS NOT NULL")
+
+    def windows(*lengths: str) -> Way:
+        values = f.count("*"), f.mean("dep_delay"), f.max("dep_delay")
+        return lambda df: df.groupBy("dest", f.window("time_hour", *lengths)).agg(*values)
+
+    yield work("transform, guarded", ab.Map(guarded_leg), legs)
+    yield work("transform, may meet None", ab.Map(leg), legs)
+    yield work("transform, may overflow", ab.Map(gain), gains)
+    by = {"key": "dest", "time": "time_hour"}
+    values = {"n": Count(), "mean": Mean("dep_delay"), "worst": Max("dep_delay")}
+    yield work("tumbling window", Aggregate(Tumbling(86400), **by, **values), windows("1 day"))
+    hopping = Aggregate(Hopping(3 * 86400, 86400), **by, **values)
+    yield work("hopping window", hopping, windows("3 days", "1 day"))
+
+
 def works() -> Iterator[Work]:
     from pyspark.sql import functions as f
     from pyspark.sql.functions import pandas_udf
@@ -264,6 +320,7 @@ def works() -> Iterator[Work]:
         },
         {"SQL": 1.15},
     )
+    yield from native()
     yield from transpiled()
     yield Work(
         "opaque, 1 %",
@@ -329,15 +386,26 @@ def plain_session(folder: Path) -> Any:
     )
 
 
-def seconds(way: Way, df: Frame, building: bool) -> float:
-    began = perf_counter()
+def cpu_seconds() -> float:
+    """Of this process, Java and the Python workers, including those that have ended."""
+    total = 0.0
+    for process in (psutil.Process(), *psutil.Process().children(recursive=True)):
+        with suppress(psutil.NoSuchProcess):
+            total += sum(process.cpu_times()[:4])
+    return total
+
+
+def seconds(way: Way, df: Frame, building: bool, clock: Callable[[], float]) -> float:
+    began = clock()
     frame = way(df)
-    built = perf_counter()
+    built = clock()
     frame.write.format("noop").mode("overwrite").save()
-    return perf_counter() - (began if building else built)
+    return clock() - (began if building else built)
 
 
-def measured(work: Work, df: Frame, rounds: int, without: str, building: bool) -> dict[str, float]:
+def measured(
+    work: Work, df: Frame, rounds: int, without: str, building: bool, cpu: bool = False
+) -> dict[str, float]:
     """The median time of each way, which are first seen to find the same rows."""
     ways = {"ours": work.ours} | {p: w for p, w in work.peers.items() if without not in p}
     counts = {name: way(df).count() for name, way in ways.items()}
@@ -346,7 +414,7 @@ def measured(work: Work, df: Frame, rounds: int, without: str, building: bool) -
     times: dict[str, list[float]] = {name: [] for name in ways}
     for number in range(rounds):
         for name, way in list(ways.items())[:: -1 if number % 2 else 1]:  # none is always first
-            times[name].append(seconds(way, df, building))
+            times[name].append(seconds(way, df, building, cpu_seconds if cpu else perf_counter))
     return {name: statistics.median(each) for name, each in times.items()}
 
 
@@ -374,6 +442,7 @@ def main() -> None:
     )
     parser.add_argument("--without", default="none", help="peers whose names have this in them")
     parser.add_argument("--building", action="store_true", help="count building the query too")
+    parser.add_argument("--cpu", action="store_true", help="CPU time instead of wall time")
     parser.add_argument("--json", type=Path)
     parser.add_argument("--markdown", type=Path)
     parser.add_argument("--plot", type=Path, help="such as docs/figures/spark.svg")
@@ -387,7 +456,9 @@ def main() -> None:
         wanted = [w for w in works() if any(part in w.name for part in some)]
         with Progress() as progress:
             for work in progress.track(wanted):
-                times = measured(work, df, options.rounds, options.without, options.building)
+                times = measured(
+                    work, df, options.rounds, options.without, options.building, options.cpu
+                )
                 found[work.name] = times
                 for peer in times.keys() - {"ours"}:
                     bound = work.bounds.get(peer)
@@ -404,7 +475,10 @@ def main() -> None:
         spark.stop()
     finally:
         shutil.rmtree(folder)
-    title = f"{options.years} years of flights, medians of {options.rounds}"
+    title = (
+        f"{options.years} years of flights, medians of {options.rounds}"
+        + ", CPU time" * options.cpu
+    )
     figures = Figures(title, ("work", "peer", "apply", "peer's time", "ratio", "at most"), rows)
     figures.show()
     if options.json:

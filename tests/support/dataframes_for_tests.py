@@ -1,5 +1,9 @@
 """DataFrames from and to Arrow tables, with every version of PySpark."""
 
+import re
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from functools import reduce
 from importlib.metadata import version
 
 import pyarrow as pa
@@ -40,3 +44,49 @@ def needs(*version):
     """Skip a test of what an older PySpark does not have."""
     if installed() < version:
         pytest.skip(f"needs PySpark {version[0]}.{version[1]}")
+
+
+@contextmanager
+def settings(spark, ansi):
+    """ANSI mode on or off, and a time zone that must not matter."""
+    changed = {"spark.sql.ansi.enabled": ansi, "spark.sql.session.timeZone": "Europe/Berlin"}
+    before = {name: spark.conf.get(name) for name in changed}
+    try:
+        for name, value in changed.items():
+            spark.conf.set(name, value)
+        yield
+    finally:
+        for name, value in before.items():
+            spark.conf.set(name, value)
+
+
+def plan_of(df):
+    return df._jdf.queryExecution().optimizedPlan().toString()
+
+
+def is_native(df):
+    return "MapInArrow" not in plan_of(df)
+
+
+def read_columns(df):
+    scans = re.findall(r"FileScan parquet \[(.*?)\]", str(df._jdf.queryExecution().sparkPlan()))
+    return set(re.findall(r"(\w+)#", " ".join(scans)))
+
+
+def in_one_query(frames):
+    """The rows of each DataFrame, as `shown`."""
+    wrapped = (df.selectExpr(f"struct(*) AS c{n}") for n, df in enumerate(frames))
+    together = reduce(lambda one, two: one.unionByName(two, allowMissingColumns=True), wrapped)
+    columns = pa.Table.from_batches(together._collect_as_arrow()).columns
+    return [shown(filter(None, column.to_pylist())) for column in columns]
+
+
+def shown(rows):
+    """Dicts as sorted strings, in which NaNs are equal, and 0, 0.0 and -0.0 differ."""
+
+    def plain(value):
+        if isinstance(value, dict):
+            return {name: plain(each) for name, each in value.items()}
+        return value.astimezone(UTC) if isinstance(value, datetime) and value.tzinfo else value
+
+    return sorted(repr(plain(row)) for row in rows)

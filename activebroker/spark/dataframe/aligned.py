@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import math
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,7 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import InvalidArgument, InvalidFilter
 from activebroker.events import EventType
 from activebroker.events.paths import FieldPath, path_of
-from activebroker.filters import FilterSpec, KeyedFilter, key_fields
+from activebroker.filters import Envelope, FilterSpec, KeyedFilter, key_fields
 from activebroker.filters.event_time.operator import key_function_of
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import LAST_YEAR, TimeScale
@@ -27,6 +28,7 @@ from activebroker.filters.keyed import lateness_of, scale_of, watermark_of
 from activebroker.spark.dataframe.aligned_streams import PLACE, AlignedTask
 from activebroker.spark.dataframe.broadcast import with_tables
 from activebroker.spark.dataframe.frame import (
+    Frame,
     column,
     contents,
     field_column,
@@ -38,7 +40,9 @@ from activebroker.spark.dataframe.frame import (
 from activebroker.spark.dataframe.keyed import PART, Rows, dividing, in_query
 from activebroker.spark.dataframe.keyed_streams import LAST, SEQ, SUPPLIER
 from activebroker.spark.dataframe.streams import Task
+from activebroker.spark.jobs import executors
 from activebroker.spark.jobs.columns import arrow_of
+from predicate_extract.backends.truth import Unfaithful
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame
@@ -59,10 +63,10 @@ class _Timing:
     key: tuple[str, ...] | None
 
 
-def is_aligned(df: DataFrame, spec: FilterSpec, task: Task) -> bool:
+def is_aligned(df: DataFrame, spec: FilterSpec, envelope: Envelope) -> bool:
     """Whether a filter gets the rows of all suppliers in time order. A keyed one in a query has to
     ask for that with a `Watermark`: a query has no idle timeout, and so could stall."""
-    if task.envelope.alignment is None:
+    if envelope.alignment is None:
         return False
     return spec.operator is not None or not df.isStreaming or watermark_of(spec.cls) is not None
 
@@ -84,7 +88,15 @@ def apply_aligned(
     if stream is not None:
         stream = f.when(f.length(stream) > 0, stream).otherwise(NAMELESS)
     output = spec.output if spec.operator is None else spec.output_type(type).cls
-    result = forwarded(df, task.names, output)
+    result = forwarded(df, type.schema.names, output)
+    if spec.operator is not None and not (df.isStreaming or order or task.envelope.tables):
+        from activebroker.spark.dataframe.native_windows import NativeWindows  # needs the extra
+
+        with suppress(Unfaithful):
+            native = NativeWindows(spec.operator, type, Frame.of(df).meant(type))
+            time = _time(df, timing, " OR ".join(["FALSE", *task.misfits()]))
+            return native.results(df.filter(wanted or "TRUE"), task, time, named(stream), result)
+    executors.check(df.sparkSession)
     parts = dividing(df, type, timing.key)
     if not df.isStreaming:
         aligned = AlignedTask(task, None, True, pa.schema(arrow_of(result)))

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Literal
 
@@ -22,42 +25,44 @@ from activebroker.filters import (
 )
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.shipping.partitioning import remembers
+from activebroker.filters.shipping.projection import needed
 from activebroker.spark.dataframe.aligned import apply_aligned, is_aligned
 from activebroker.spark.dataframe.broadcast import broadcast_tables, with_tables
-from activebroker.spark.dataframe.conversions import change_refused, converted
+from activebroker.spark.dataframe.conversions import converted
 from activebroker.spark.dataframe.error_messages import Words
 from activebroker.spark.dataframe.frame import (
+    IN_PLACE,
     Frame,
     contents,
+    failing,
     forwarded,
     given_column,
     literal,
     named,
     plain,
-    quoted,
-    refusal,
     required,
+    row_text,
 )
 from activebroker.spark.dataframe.header import HeaderUse
 from activebroker.spark.dataframe.keyed import apply_keyed
-from activebroker.spark.dataframe.streams import KEY, SKIP, Task, skips
+from activebroker.spark.dataframe.native_transforms import transformed
+from activebroker.spark.dataframe.streams import KEY, Task, skips
 from activebroker.spark.jobs.columns import arrow_of
 from activebroker.spark.jobs.executors import check
 from activebroker.spark.jvm.session import require_extra
 from activebroker.spark.jvm.versions import boolean_udf
+from activebroker.windows import Aggregate
 from predicate_extract import TRUE, Extraction, Predicate
+from predicate_extract.backends.truth import Unfaithful
 
 if TYPE_CHECKING:
     from pyspark.accumulators import Accumulator
     from pyspark.sql import Column, DataFrame
+    from pyspark.sql.types import StructType
 
     from predicate_extract.backends.sql import Where
 
 log = logging.getLogger(__name__)
-
-# True, which Spark does not know. It moves no condition with this in it: below a join, or to the
-# other side of one, a condition would get rows that the DataFrame does not have.
-_IN_PLACE = "spark_partition_id() >= 0"
 
 
 def apply(
@@ -76,9 +81,10 @@ def apply(
     columns of `df`; without one, a class is made of all columns that can be fields.
 
     The filter's predicate becomes a condition of Spark's own. Where it is exact, nothing runs in
-    Python. A filter that forwards events as they are gets the fields that it reads, and all columns
-    of `df` are kept, whatever their types. The rows of any other have the columns of what it
-    forwards: those of its `output`, or the fields of the events.
+    Python. Exact transforms become native columns, and most tumbling and hopping windows over a
+    batch a `groupBy`. Python gets only the columns that the filter needs. If a filter forwards
+    events as they are, all columns of `df` are kept, whatever their types. The rows of any other
+    have the columns of what it forwards: those of its `output`, or the fields of the events.
 
     Every partition is a stream of its own, with its own instance of the filter. For a stateful
     filter, define its streams: `supplier` is the column whose value, as a string, identifies them
@@ -102,6 +108,7 @@ def apply(
     """
     skip = skips(on_error)
     require_extra()
+    from activebroker.spark.dataframe.native_windows import is_selected_by_spark  # needs the extra
 
     several = isinstance(order_by, Sequence) and not isinstance(order_by, str)
     order = [given_column(df, each) for each in (order_by if several else [order_by])]
@@ -112,6 +119,10 @@ def apply(
         extraction = analyse(spec, type, header=False)
     except UnknownField as error:
         raise UnknownField(f"{error}{frame.refused()}") from None
+    if df.isStreaming and isinstance(spec.operator, Aggregate):
+        # A row that waits without the fields of a new `where` has passed the former one.
+        spec = replace(spec, instance=copy(spec.operator))
+        vars(spec.instance)["_earlier"] = (TRUE.to_json(),)
     envelope = pack(spec, type, extraction, key=KEY)
     header = HeaderUse() if spec.operator else HeaderUse.of(spec, extraction)
     keeps_state = remembers(spec.cls, envelope)
@@ -129,8 +140,15 @@ def apply(
     at_risk = where.raised or any(path[0] in deciding for path in (*nulls, *dict(numbers)))
     told = not skip and (extraction.raises or not where.raised)
     native = envelope.exact and where.exact and (told or not at_risk)
+    aligned = is_aligned(df, spec, envelope)
+    selects = extraction.as_it_is and spec.output is None and not issubclass(spec.cls, KeyedFilter)
+    need = needed(spec, type, found=extraction, tables=envelope.tables)
+    paths = None if need.passes_on and not selects else need.projection
+    if aligned and df.isStreaming:  # rows wait in the checkpoint, perhaps for other code
+        paths = envelope.projection if is_selected_by_spark(spec.operator, type, schema) else None
     every = tuple(type.schema.names)
-    names = every if envelope.reads is None else envelope.reads or every[:1]
+    names = tuple(type.project(paths).schema.names) if envelope.reads is None else envelope.reads
+    names = names or every[:1]
     read = deciding if native else names
     task = Task(
         envelope,
@@ -143,16 +161,24 @@ def apply(
     )
     # A value that must not be is no reason to keep the row from whoever refuses it.
     wanted = None if where.keep is None else " OR ".join([f"({where.keep})", *task.misfits()])
-    aligned = is_aligned(df, spec, task)
     if wanted is not None and not aligned:
         df = df.filter(wanted)
     if native:
         return _raising(df, spec, task, extraction, where, type)
 
-    check(df.sparkSession)
     stream = None if supplier is None else _texts(df, supplier)
     if aligned:
         return apply_aligned(df, task, spec, type, stream, order, wanted)
+    output = spec.output_type(type)
+    if envelope.transform and not (output.untyped or order or stream is not None):
+        with suppress(Unfaithful):
+            result = _result(df, spec, type)
+            made, unsure = transformed(df, task, schema, output.schema, result)
+            if unsure is None:
+                return made
+            check(df.sparkSession)
+            return made.union(_mapped(unsure, task, None, result))
+    check(df.sparkSession)
     if issubclass(spec.cls, KeyedFilter):
         return apply_keyed(df, task, spec, type, stream, order, header.numbers)
     if order or stream is not None:
@@ -164,9 +190,9 @@ def apply(
             spec.name,
             "may remember events" if keeps_state else "reads event.seq",
         )
-    if extraction.as_it_is and spec.output is None:
+    if selects:
         return _masked(df, task, stream)
-    return _mapped(df, task, stream, spec, type)
+    return _mapped(df, task, stream, _result(df, spec, type))
 
 
 def _check_streaming(name: str, keeps_state: bool, counts: bool, ordered: bool) -> None:
@@ -202,25 +228,17 @@ def _raising(
     type: EventType,
 ) -> DataFrame:
     """The rows, of which those that the filter would raise on fail the job."""
-    refusals = [refusal(type, path) for path in task.required]
-    refusals += [change_refused(*each) for each in task.converted]
-    errors = dict(zip(task.misfits(), map(literal, refusals), strict=True))
+    errors = task.refusals(type)
     if where.raised is not None:
         fields = dict.fromkeys(str(field.path[0]) for field in extraction.predicate.fields())
-        row = f"to_json(struct({', '.join(map(quoted, fields))}), map('ignoreNullFields', 'false'))"
+        row = row_text(fields)
         said = "''"
         if spec.cls.on_start is FIFOFilter.on_start:  # which may open what only a task should
             said = Words.of(task.envelope, type, extraction.predicate).sql()
         code = f', File "{extraction.filename}", line {extraction.first_line}'
         raises = literal(f"Filter {extraction.name} raises")
         errors.setdefault(where.raised, f"{raises}, {said}, ' on the row ', {row}, {literal(code)}")
-    if not errors:
-        return df
-    remedy = literal(f". {SKIP}")
-    cases = (
-        f"WHEN {rows} THEN raise_error(concat({text}, {remedy}))" for rows, text in errors.items()
-    )
-    return df.filter(f"CASE {' '.join(cases)} ELSE {_IN_PLACE} END")
+    return df.filter(failing(errors)) if errors else df
 
 
 def _texts(df: DataFrame, supplier: str | Column) -> Column:
@@ -249,22 +267,23 @@ def _masked(df: DataFrame, task: Task, stream: Column | None) -> DataFrame:
     if plain(df.schema) != df.schema:
         # Past a Python function that reads them whole, Spark 4.3 takes no columns with a collation:
         # a condition makes rows of them.
-        df = df.filter(_IN_PLACE)
+        df = df.filter(IN_PLACE)
     # Else Spark would move it below a join or a sort, where it gets other rows, in another order.
     mask = boolean_udf("mask", with_tables(task.tables, task.mask)).asNondeterministic()
     return df.filter(mask(named(stream), *contents(df, task.names)))
 
 
-def _mapped(
-    df: DataFrame, task: Task, stream: Column | None, spec: FilterSpec, type: EventType
-) -> DataFrame:
-    """What the filter forwards."""
+def _result(df: DataFrame, spec: FilterSpec, type: EventType) -> StructType:
     output = spec.output_type(type)
     if output.untyped and spec.transform is not None:
         raise EventTypeError(
             f"The columns of what {spec.name} returns are not known: give output=, a class with "
             "fields. Dicts are converted to it."
         )
-    result = forwarded(df, task.names, None if spec.output is None else output.cls)
+    return forwarded(df, type.schema.names, None if spec.output is None else output.cls)
+
+
+def _mapped(df: DataFrame, task: Task, stream: Column | None, result: StructType) -> DataFrame:
+    """What the filter forwards."""
     run = with_tables(task.tables, partial(task.forwarded, result=pa.schema(arrow_of(result))))
     return df.select(named(stream), *contents(df, task.names)).mapInArrow(run, result)

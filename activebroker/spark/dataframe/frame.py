@@ -25,12 +25,19 @@ from predicate_extract.algebra.schema import family, is_plain_column
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame
-    from pyspark.sql.types import DataType, StructType
+    from pyspark.sql.types import DataType, StructField, StructType
 
 
 Path = tuple[str, ...]
 _CONVERTED = {b"activebroker.kind": b"converted"}  # no plain column: its conditions are Python's
 READ_AS = b"activebroker.read_as"  # for the SQL backend: the kind of number that Python gets
+SKIP = "To drop such rows instead, give on_error='skip'."
+# True, which Spark does not know. It moves no condition with this in it: below a join, or to the
+# other side of one, a condition would get rows that the DataFrame does not have.
+IN_PLACE = "spark_partition_id() >= 0"
+_ZEROS = {"long": "0L", "double": "0D", "string": "''", "boolean": "FALSE", "binary": "X''"}
+_ZEROS |= {"date": "DATE '1970'", "timestamp_ntz": "TIMESTAMP_NTZ '1970'"}
+_ZEROS |= {"timestamp": "TIMESTAMP_LTZ '1970'"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +182,27 @@ def quoted(*path: str) -> str:
 def literal(text: str) -> str:
     """In SQL, a string. Between quotes, Spark would replace escapes and variables in it."""
     return f"CAST(X'{text.encode(errors='backslashreplace').hex()}' AS STRING)"
+
+
+def row_text(names: Iterable[str]) -> str:
+    """In SQL, some columns of a row for an error message."""
+    return f"to_json(struct({', '.join(map(quoted, names))}), map('ignoreNullFields', 'false'))"
+
+
+def failing(errors: dict[str, str]) -> str:
+    """In SQL, true unless it fails the job. `errors` has the parts of a message by condition."""
+    remedy = literal(f". {SKIP}")
+    cases = (
+        f"WHEN {rows} THEN raise_error(concat({text}, {remedy}))" for rows, text in errors.items()
+    )
+    return f"CASE {' '.join(cases)} ELSE {IN_PLACE} END"
+
+
+def as_field(sql: str, field: StructField) -> str:
+    """A column of a result. Spark learns that it has no nulls from a default that is never used."""
+    if not field.nullable and (zero := _ZEROS.get(field.dataType.typeName())):
+        sql = f"coalesce({sql}, {zero})"
+    return f"{sql} AS {quoted(field.name)}"
 
 
 def column(name: str) -> Column:

@@ -99,7 +99,7 @@ def apply_keyed(
         )
         if numbers and not df.isStreaming:
             order = [f.monotonically_increasing_id()]
-    result = forwarded(df, task.names, spec.output)
+    result = forwarded(df, type.schema.names, spec.output)
     numbered = numbers if df.isStreaming else bool(order)
     keyed = KeyedTask(task, time, numbered, pa.schema(arrow_of(result)))
     streams = [] if cls.shared or stream is None else [stream]

@@ -6,7 +6,7 @@ import logging
 import os
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
 from typing import Any
@@ -27,8 +27,6 @@ from activebroker.core.errors import (
 )
 from activebroker.events import EventType, from_table
 from activebroker.events.columns.kinds import Origin
-from activebroker.events.columns.models import DataclassModel
-from activebroker.events.columns.records import Record
 from activebroker.filters import (
     Envelope,
     Failure,
@@ -44,13 +42,13 @@ from activebroker.spark.dataframe.conversions import (
     changing_in,
     would_change,
 )
-from activebroker.spark.dataframe.frame import Path, is_missing, missing_in, refusal
+from activebroker.spark.dataframe.frame import SKIP, Path, is_missing, literal, missing_in, refusal
 from activebroker.spark.jobs.columns import reshape
+from predicate_extract.algebra import projection
 
 log = logging.getLogger(__name__)
 
 KEY = b"apply"  # whoever can run a function on the executors can run any code there
-SKIP = "To drop such rows instead, give on_error='skip'."
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +73,24 @@ class Task:
     def misfits(self) -> list[str]:
         """Conditions in SQL, one of which holds for each row that cannot be an event."""
         return [*map(is_missing, self.required), *(would_change(*c) for c in self.converted)]
+
+    def refusals(self, type: EventType) -> dict[str, str]:
+        """In SQL, what an error says of each of the `misfits`."""
+        texts = [refusal(type, path) for path in self.required]
+        texts += [change_refused(*each) for each in self.converted]
+        return dict(zip(self.misfits(), map(literal, texts), strict=True))
+
+    def lose(self, count: int, first: str) -> None:
+        log.warning("filter %s lost %d events, the first by %s", self.envelope.name, count, first)
+        if self.lost is not None:
+            self.lost.add(count)
+
+    def counted(self, why: str, batches: Iterator[tuple[pa.Array, ...]]) -> Iterator[pa.Array]:
+        """Report the losses of a native plan: the arrays are a mask, and a count for each row."""
+        for kept, lost in batches:
+            if count := int(lost.to_numpy().sum()):
+                self.lose(count, why)
+            yield kept
 
     def mask(self, batches: Iterator[tuple[pa.Array, ...]]) -> Iterator[pa.Array]:
         """Tell for each row whether the filter forwards it. The first array of a batch names the
@@ -109,10 +125,7 @@ class Streams:
     def __init__(self, task: Task) -> None:
         self._task = task
         payload = self._unpack(task.envelope)
-        if len(task.names) < len(payload.input.schema.names):
-            view = _view(payload.input, task.names)
-            payload = Payload(payload.make, view, view, payload.values, namespace=payload.namespace)
-        self._type = payload.input
+        self._type = payload.input.project(projection.of(zip(task.names)))
         self._runner = self._make_runner(payload)
         self._stream: str | None = None
         self._seq = 0
@@ -184,7 +197,7 @@ class Streams:
                     raise alone(EventRefused(f"{text}. {SKIP}"))
         if not bad.any():
             return np.arange(rows.num_rows), rows
-        self._lose(int(bad.sum()), text)
+        self._task.lose(int(bad.sum()), text)
         return np.flatnonzero(~bad), rows.filter(pa.array(~bad))
 
     def end(self) -> RunResult:
@@ -205,18 +218,12 @@ class Streams:
             text = f"{shortened(first.error, 500)}, {where} of {whose}{row}\n{first.traceback}"
             if not self._task.skip:
                 raise alone(FilterStopped(f"Filter {first.filter} raised {text}{SKIP}"))
-            self._lose(len(result.failures), text)
+            self._task.lose(len(result.failures), text)
         if result.late:
             first = result.late_samples[0]
             why = first.error.removesuffix(".")
-            self._lose(result.late, f"{why}, on row {first.seq}: {first.content}")
+            self._task.lose(result.late, f"{why}, on row {first.seq}: {first.content}")
         return result
-
-    def _lose(self, count: int, first: str) -> None:
-        name = self._task.envelope.name
-        log.warning("filter %s lost %d events, the first by %s", name, count, first)
-        if self._task.lost is not None:
-            self._task.lost.add(count)
 
 
 @lru_cache(maxsize=4)
@@ -241,16 +248,6 @@ def alone(error: ActiveBrokerError) -> ActiveBrokerError:
     if TaskContext.get() is not None:
         os.environ["SPARK_HIDE_TRACEBACK"] = "1"
     return error
-
-
-def _view(type: EventType, names: tuple[str, ...]) -> EventType:
-    """The event type with some of its fields only."""
-    assert isinstance(type.codec, Record)
-    if type.is_dict:  # a filter gets all its keys
-        return type
-    fields = {name: type.codec.fields[name] for name in names}
-    cls = make_dataclass(type.cls.__name__, list(names), slots=True)
-    return EventType(type.name, cls, Record(DataclassModel(cls), fields))
 
 
 def runs(suppliers: pa.Array) -> Iterator[tuple[str | None, int, int]]:

@@ -61,6 +61,7 @@ appender.stderr.layout.pattern = %d{HH:mm:ss} %p %c{1}: %m%n%ex
 _OF_ONE_RUN = re.compile(
     r"spark\.(app\.(id|startTime|submitTime|initial\..+)|driver\.port|executor\.id)"
 )
+_SHUFFLE = "spark.sql.shuffle.partitions"  # Spark's 200 are as many tasks in each micro-batch
 
 _lock = threading.Lock()
 _ours: _Own | None = None
@@ -74,6 +75,7 @@ def session() -> SparkSession:
 
     A new session runs on `SPARK_MASTER`, or the `spark.master` of Spark's configuration file,
     or two local cores; it listens on loopback only, and ends with `stop` or with the program. A
+    local one has a shuffle partition for each core, unless Spark's configuration sets a number. A
     session that replaces a lost one of the program has the same settings.
 
     Raises: MissingExtra without pyspark, JavaNotFound without Java, SparkUnavailable.
@@ -211,6 +213,10 @@ class _Own:
                 for name, value in wanted.items():
                     builder = builder.config(name, value)
                 self.session: SparkSession = builder.getOrCreate()
+            if settings is None and not is_remote(self.session):
+                context = self.session.sparkContext  # it has read the user's configuration
+                if context.master.startswith("local") and not context.getConf().contains(_SHUFFLE):
+                    self.session.conf.set(_SHUFFLE, context.defaultParallelism)
             log.debug("started Spark %s", self.session.version)
         except BaseException:
             self._clear()

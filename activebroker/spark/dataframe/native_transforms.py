@@ -1,0 +1,50 @@
+"""An exact transform as native columns. Rows that only Python can decide take a second scan."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from activebroker.filters.shipping.expressions import unpacked
+from activebroker.spark.dataframe.frame import as_field
+from activebroker.spark.dataframe.streams import Task
+from activebroker.spark.jobs.columns import arrow_of, readable
+from activebroker.spark.jvm.gateway import is_remote
+from predicate_extract.backends.truth import Unfaithful
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame
+    from pyspark.sql.types import StructType
+
+
+def transformed(
+    df: DataFrame, task: Task, schema: pa.Schema, output: pa.Schema, result: StructType
+) -> tuple[DataFrame, DataFrame | None]:
+    """The native results, and the rows for Python. Raises Unfaithful, if all rows need Python."""
+    from pyspark.sql import functions as f
+
+    from predicate_extract.backends.sql.outputs import select
+
+    # Without an `output`, the result has the DataFrame's types, which may be narrower.
+    if [each.type for each in arrow_of(result)] != [readable(each.type) for each in output]:
+        raise Unfaithful
+    found = select(unpacked(task.envelope.transform), schema, output)
+    unsure = [f"({rows})" for rows in (found.unsure, *task.misfits()) if rows]
+    if unsure and not _is_file_scan(df):
+        raise Unfaithful
+    keep = [f"({found.keep})", *(f"({rows}) IS NOT TRUE" for rows in task.misfits())]
+    pairs = zip(found.columns, result, strict=True)
+    columns = (f.expr(as_field(sql, to)).cast(to.dataType).alias(to.name) for sql, to in pairs)
+    made = df.filter(" AND ".join(keep)).select(*columns)
+    return made, df.filter(" OR ".join(unsure)) if unsure else None
+
+
+def _is_file_scan(df: DataFrame) -> bool:
+    """Whether reading twice is cheap, gives the same rows, and breaks no sort order."""
+    if df.isStreaming or is_remote(df.sparkSession):
+        return False
+    plan = df._jdf.queryExecution().optimizedPlan()
+    while plan.nodeName() in ("Project", "Filter") and plan.deterministic():
+        plan = plan.child()
+    return plan.nodeName() == "LogicalRelation" and bool(df.inputFiles())
