@@ -99,6 +99,7 @@ class StageProxy:
         self._deaths = self._largest = 0
         self._reported: Usage | None = None
         self._reported_cpu = 0.0
+        self._has_worked = False
 
     def admit(self, envelope: Envelope) -> bool:
         verify(envelope, self._place.key)
@@ -123,8 +124,9 @@ class StageProxy:
         return self._place.policy.grant(envelope, self._place.name)
 
     def transformer(self, envelope: Envelope) -> tuple[Transformer | None, float]:
-        output = self._place.registry.resolve(envelope.output)
-        return Transformer.of(envelope, output), self._grant(envelope).limits.output or math.inf
+        output, limits = self._place.registry.resolve(envelope.output), self._grant(envelope).limits
+        is_paused = (limits.cpu or 1) < 1  # which only a worker can be
+        return None if is_paused else Transformer.of(envelope, output), limits.output or math.inf
 
     def take(self, envelope: Envelope, apart: bool) -> None:
         self.leave()
@@ -163,6 +165,8 @@ class StageProxy:
             call.overdue = -math.inf
         elif isinstance(job.work, LoadStage):  # the filter may have changed without a worker
             self._replies.envelope = job.work.stage.envelope or self._replies.envelope
+        else:
+            self._has_worked = True
         worker.calling.add(self)
         try:
             reply = self._exchange(process, lane, job, fetch)
@@ -268,6 +272,8 @@ class StageProxy:
 
     def report(self, worker: Worker, seconds: float) -> None:
         """In the monitor's thread: tell the node of what has changed in the last `seconds`."""
+        if self._replies.envelope.transform and not self._has_worked:
+            return  # the worker only checks that the code loads
         running, stuck = (
             (0.0, 0.0) if (call := self.now) is None else (call.cpu_seconds, call.waited)
         )

@@ -24,7 +24,6 @@ from activebroker.core.errors import AccessDenied, ActiveBrokerError, FilterCras
 from activebroker.events import Batch, dump
 from activebroker.filters import Envelope, Failure, RunResult
 from activebroker.filters.runners.transformer import Transformer
-from activebroker.filters.shipping.signed_envelope import PYTHON_VERSION
 from activebroker.node.dataplane.stage.effect_failure import failed
 from activebroker.node.effects import (
     ChangeFilter,
@@ -149,6 +148,8 @@ class Supervisor:
                 self._admit(envelope)
             if not self._is_data(self._envelope):
                 self._insist(None, self._envelope)
+            elif why := self._unloadable(self._envelope):
+                return StageLoaded(self.spec.id, why)
         except Exception as error:  # noqa: BLE001 - the node waits for an answer
             self._leave()
             why = str(error) if isinstance(error, _NotLoaded) else error_line(error)
@@ -206,8 +207,22 @@ class Supervisor:
         spec = self.spec
         if isinstance(spec.role, PartRole) or spec.successor is not None or envelope.shares:
             return False
-        exact = envelope.exact or (bool(envelope.transform) and envelope.python == PYTHON_VERSION)
+        exact = envelope.exact or bool(envelope.transform)
         return isinstance(spec.role, BranchRole) or (exact and not envelope.lineage.carries)
+
+    def _unloadable(self, envelope: Envelope) -> str:
+        """Why an exact transform cannot run here. Any may need its code, if only for a subtype or
+        a large batch, so a worker loads that, and is released."""
+        if envelope.transform:
+            first, self._first = self._first, replace(self._first, envelope=envelope)
+            try:
+                self._insist(None, envelope)
+            except _NotLoaded as error:
+                return str(error)
+            finally:
+                self._leave()
+                self._first, self._workers = first, 0
+        return ""
 
     def _transformed(self, work: Work) -> WorkDone | None:
         if not (isinstance(work, RunStage) and work.items and self._is_data(self._envelope)):
@@ -239,6 +254,8 @@ class Supervisor:
             case RestoreStage(stage, state):
                 return [StateRestored(stage)] if blocks_of(state) else []
             case ChangeFilter(stage):
+                if why := self._unloadable(envelope):
+                    return [StageChanged(stage, {}, why)]
                 if not work.prepares:
                     self._changed(envelope)
                     self._first = self.spec

@@ -3,6 +3,7 @@
 import math
 import os
 import queue
+import sys
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +27,7 @@ from activebroker.filters import (
 )
 from activebroker.filters.runners.transformer import Transformer
 from activebroker.filters.shipping.next_version import pack_successor
+from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.node.effects import ChangeFilter, RunStage
 from activebroker.node.execution.executor import python_runner
 from activebroker.node.inputs import StageMeasured
@@ -294,15 +296,45 @@ def test_a_worker_starts_only_for_what_needs_the_code() -> None:
 
     with closing(StageThreads(KEY, engines, TypeRegistry(), post, "broker", ab.Policy())) as node:
         tight = ab.Map(lambda o: Pair(o.i), needs=ab.Needs(output=10))
-        for stage, filter in enumerate([Scaled, Scaled, tight]):
+        paused = ab.Map(lambda o: Pair(o.i), needs=ab.Needs(cpu=0.5))
+        for stage, filter in enumerate([Scaled, Scaled, tight, paused]):
             node.load(StageSpec(stage, "c", "python", packed(filter), "owner"))
             assert answers.get(timeout=60).error is None
         assert run(0, 1) == run(1, 1) == ([2], 0, False)
         assert run(0, *[1] * 500) == ([2] * 500, 0, False)
         assert run(0, 1, 2**62, 3) == ([2, 6], 1, True)
         assert run(2, 1) == ([], 1, True)
+        assert run(3, 1) == ([1], 0, True)
         new = pack_successor(packed(Scaled), Counting, lambda _: {"count": 7}, [("", ROW)], key=KEY)
         for prepares in (True, False):
             node.do(ChangeFilter(1, new.envelope, prepares=prepares))
             assert answers.get(timeout=60).error is None
         assert run(1, 1) == ([8], 0, True)
+
+
+class Absent:
+    def __reduce__(self) -> tuple[Any, ...]:
+        return __import__, ("absent_at_the_broker",)
+
+
+@pytest.mark.slow(ci=True)
+def test_a_place_that_cannot_load_the_code_refuses_it_at_once(monkeypatch: Any) -> None:
+    monkeypatch.setitem(sys.modules, "absent_at_the_broker", math)
+    vars(needy := Scaled())["library"] = Absent()
+    good, answers = packed(Scaled), queue.SimpleQueue[Any]()
+    unfit = {"absent_at_the_broker": packed(needy), "Python": signed(good, KEY, python=(3, 1))}
+    engines: Any = {"python": python_runner}
+    with closing(StageThreads(KEY, engines, TypeRegistry(), answers.put, "b", ab.Policy())) as node:
+        node.load(StageSpec(0, "c", "python", good, "owner"))
+        assert answers.get(timeout=60).error is None
+        for stage, (why, envelope) in enumerate(unfit.items(), 1):
+            assert envelope.transform
+            node.load(StageSpec(stage, "c", "python", envelope, "owner"))
+            assert why in answers.get(timeout=60).error
+            node.do(ChangeFilter(0, envelope))
+            assert why in answers.get(timeout=60).error
+        batch = encode(ROW, [Row(n, 1, 0.0, "", None, True) for n in (1, 2**62)], "a", 0, 0)
+        node.do(RunStage(0, (batch,)))
+        while isinstance(done := answers.get(timeout=60), StageMeasured):
+            pass
+        assert [each.n for each in done.result.batches[0].contents()] == [2]
