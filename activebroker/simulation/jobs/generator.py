@@ -303,7 +303,7 @@ class _Schedule:
             self._steps.append(Step(at, do, host, object, choice, place))
             self._publish(at - self._turn / 4, pick((1, 3)) * self._turn, 2)
             if do in WIDENS and any(map(self._has, WIDENS[do])) and rng.random() < 0.7:
-                self._hold_back(at - self._turn / 2)
+                self._hold_back(max(0.0, at - self._turn / 2))
         for fault in self._faults[:3]:
             self._publish(fault.at - self._turn / 2, self._turn, 2)
         self._publish(max([self._length, *backs]), self._turn, 2)
