@@ -367,6 +367,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         Raises InvalidArgument, UnknownPlace, NameTaken, Closed, and PayloadRefused if the log
         cannot be opened.
         """
+        if compression not in (True, False, None):
+            raise InvalidArgument(f"compression is True, for zstd, or False; got {compression!r}.")
         if segment_bytes < 4096 or not _positive(keep_bytes) or not _positive(keep_seconds):
             raise InvalidArgument(
                 "A log has segments of 4,096 bytes at least, and keeps a positive number of bytes "

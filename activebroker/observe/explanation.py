@@ -66,7 +66,7 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
     else:
         table.add_row("derived from", plain(", ".join(channel.branches) or channel.parent or ""))
     table.add_row("predicate", plain(channel.predicate or "", "bold green"))
-    table.add_row("exact", "yes" if channel.exact else "no")
+    table.add_row("exact", channel.exactness)
     if channel.fields is not None:
         table.add_row("fields sent", plain(", ".join(channel.fields) or "none"))
     if channel.pushed_keys:

@@ -83,6 +83,11 @@ class Channel(msgspec.Struct, frozen=True):
     relays: list[RelayStatus] = []
     pushed_keys: str = ""
     fields: tuple[str, ...] | None = None
+    exact_transform: bool = False
+
+    @property
+    def exactness(self) -> str:
+        return "transform" if self.exact_transform else "yes" if self.exact else "no"
 
 
 class Derivation(msgspec.Struct, frozen=True):

@@ -117,7 +117,7 @@ def _channels(channels: list[Channel]) -> Table:
                 _place(channel),
                 channel.filter or "",
                 channel.predicate or "",
-                "" if channel.exact is None else "yes" if channel.exact else "no",
+                "" if channel.exact is None else channel.exactness,
                 ", ".join(channel.suppliers),
                 _count(channel.consumers),
             )

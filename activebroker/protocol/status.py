@@ -193,6 +193,7 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     filter: str | None = None
     predicate: str | None = None
     exact: bool | None = None
+    exact_transform: bool = False
     wants: str | None = None  # the predicate by which its parent sends it events
     why: str = ""  # it wants no less
     fields: tuple[str, ...] | None = None  # that it asks for, unless these are all

@@ -66,6 +66,9 @@ class ExactTransform:
     cases: tuple[Case, ...]
     can_raise: bool = True
 
+    def __str__(self) -> str:
+        return "; ".join(map(str, self.cases))
+
     def terms(self) -> list[Term]:
         return [term for case in self.cases for term in (case.when, *case.output.terms())]
 

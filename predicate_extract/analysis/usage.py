@@ -10,7 +10,7 @@ import ast
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from types import FunctionType
+from types import BuiltinFunctionType, FunctionType
 from typing import Any, NamedTuple
 
 from predicate_extract.algebra import projection
@@ -30,6 +30,10 @@ Part = Path | None  # of the content; None is the event
 _DEEPEST = 16  # a recursive helper may descend without end
 _HEADER = ("type", "supplier", "seq", "time", "datetime", "channel", "tombstone")
 _FRAMES = ("locals", "vars", "eval", "exec", "_getframe", "currentframe", "f_locals")
+# Their functions take an object as a whole; what they probe, such as `_fields`, is no field.
+_RECORD_LIBRARIES = ("dataclasses", "copy", "attr", "msgspec")
+_COPY_FUNCTIONS = ("replace", "evolve")
+_COPY_METHODS = ("_replace", "model_copy")
 
 
 class _Scope(NamedTuple):
@@ -157,6 +161,10 @@ class Usage:
                 return self._bind(name, part, scope) and self._follow(parent, part, scope)
             case ast.IfExp(test) if test is not node:
                 return self._follow(parent, part, scope)
+            case ast.If() | ast.IfExp() | ast.UnaryOp(ast.Not()):
+                return self._is_true_unless_none(part)
+            case ast.BoolOp(ast.And(), values) if values[-1] is not node:
+                return self._is_true_unless_none(part)
             case ast.Attribute(_, name, ast.Load()):
                 return self._attribute(parent, name, part, scope)
             case ast.Call(_, args) if node in args:
@@ -184,6 +192,9 @@ class Usage:
             return name in _HEADER or (name == "replace" and args is not None)
         if self._is_dict(part):
             return bool(name == "get" and args and self._item(call, args[0], part, scope))
+        if name in _COPY_METHODS and args is not None:
+            self._whole.add(part)
+            return False
         if name.startswith("__"):
             return False
         for member in self._content.members(part, name):
@@ -223,6 +234,12 @@ class Usage:
                 later = (vars(e)[name] for e in line[line.index(cls) + 1 :] if name in vars(e))
                 return self._enter(next(later, None), _after_self(at), part, own=True)
         function = self._constant(call.func, scope)
+        if isinstance(function, FunctionType | BuiltinFunctionType) and (
+            str(function.__module__).partition(".")[0] in _RECORD_LIBRARIES
+        ):
+            if function.__name__ in _COPY_FUNCTIONS and at == 0 and part is not None:
+                self._whole.add(part)  # the copy is constructed from all fields
+            return False
         if isinstance(function, FunctionType):
             own = any(getattr(each, "id", "") == scope.filter for each in call.args[:1])
             return self._enter(function, at, part, own)
@@ -247,6 +264,11 @@ class Usage:
                     pairs = zip((*patterns, *by_name), (*first, *names), strict=True)
                     return all(self._attribute(*each, part, scope) for each in pairs)
         return isinstance(pattern, ast.MatchSingleton)
+
+    def _is_true_unless_none(self, part: Part) -> bool:
+        if not part or self._is_dict(part) or self._content.class_of(Field(part)) is None:
+            return False
+        return not any(any(self._content.members(part, e)) for e in ("__bool__", "__len__"))
 
     def _is_dict(self, path: Path) -> bool:
         return not self._content.typed or self._content.is_dict(Field(path))

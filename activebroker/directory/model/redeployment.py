@@ -171,8 +171,13 @@ def remedy(known: Channel, body: Derive, right: str = "") -> str:
     if body.sink is not None:
         return "Close it, or choose another name."
     if isinstance(known, Log):
+        options = structs.asdict(known.spec).items()
+        other = (
+            f", with {k}={v!r}" for k, v in options if k != "path" and v != getattr(body.log, k)
+        )
         return (
-            f"it is the log of {known.info.parent!r} in {known.spec.path!r} at {known.home!r}. "
+            f"it is the log of {known.info.parent!r} in {known.spec.path!r} at {known.home!r}"
+            f"{''.join(other)}. "
             "Give the same arguments as then, or close it first, or choose another name."
         )
     if not _same_parents(known, body):

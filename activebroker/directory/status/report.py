@@ -178,6 +178,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
+        exact_transform=bool(channel.envelope.transform),
         wants=None if channel.closed else wants(channel),
         fields=None if channel.closed else fields_sent(channel.entry),
         why="" if channel.closed else why_no_less(channel),

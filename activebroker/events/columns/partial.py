@@ -27,6 +27,16 @@ from predicate_extract.algebra.projection import Path, of
 
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _REMEMBERED = 1024  # keys of a `Wanted`
+_OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor")
+# Python looks these up in the type, so `__getattr__` does not supply them.
+_SPECIAL = [
+    f"__{name}__"
+    for name in (
+        *("str", "format", "bytes", "bool", "int", "float", "index", "round", "abs", "neg", "call"),
+        *("len", "iter", "reversed", "contains", "getitem", "lt", "le", "gt", "ge"),
+        *(side + each for each in _OPERATORS for side in ("", "r")),
+    )
+]
 
 
 class Wanted(dict[str, "Wanted | bool"]):
@@ -62,7 +72,10 @@ class Partial:
         if name in self.__absent__:
             raise not_sent(name)
         if name.startswith("__"):
-            raise AttributeError(name)
+            raise AttributeError(
+                f"This {self.__whole__.__name__} has only some of its fields, and no {name}. "
+                "Use dataclasses.asdict for its values, or leave out fields=."
+            )
         found = inspect.getattr_static(self.__whole__, name)
         return found.__get__(self, self.__whole__) if hasattr(found, "__get__") else found
 
@@ -76,12 +89,31 @@ class Partial:
         return _restored, (self.__whole__, self.__absent__, vars(self))
 
 
+def _special_methods(cls: type) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    if issubclass(cls, tuple):
+        names = getattr(cls, "_fields", ())
+
+        def item(self: Partial, at: int | slice) -> Any:
+            if isinstance(at, slice):
+                return tuple(getattr(self, name) for name in names[at])
+            return getattr(self, names[at])
+
+        found = {"__getitem__": item, "__len__": lambda _: len(names)}
+    for name in _SPECIAL:
+        method = next((vars(each)[name] for each in cls.__mro__ if name in vars(each)), None)
+        # Those of pydantic need a real model.
+        if inspect.isfunction(method) and not str(method.__module__).startswith("pydantic."):
+            found[name] = method
+    return found
+
+
 @lru_cache(maxsize=256)
 def _stand_in(cls: type, absent: frozenset[str], names: tuple[str, ...]) -> type:
     # Without `init`, `dataclasses.replace` refuses: it would fill in defaults.
     fields = [(name, Any, dataclasses.field(init=False)) for name in names]
     own = {key: getattr(cls, key) for key in ("__field_names__", "__shape__") if hasattr(cls, key)}
-    own |= {"__whole__": cls, "__absent__": absent}
+    own |= {"__whole__": cls, "__absent__": absent, **_special_methods(cls)}
     return dataclasses.make_dataclass(
         cls.__name__, fields, bases=(Partial,), namespace=own, eq=False
     )

@@ -190,7 +190,8 @@ def title_of(vertex: Vertex) -> str:
 def _runs(channel: ChannelStatus) -> str:
     if channel.description:
         return channel.filter or ""
-    return "exact" if channel.exact else "Spark" if channel.at == SPARK else "Python"
+    exact = channel.exact or (channel.exact_transform and channel.at != SPARK)
+    return "exact" if exact else "Spark" if channel.at == SPARK else "Python"
 
 
 def _group(id: str, members: list[Vertex]) -> Node:

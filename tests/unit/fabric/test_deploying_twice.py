@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 import activebroker as ab
-from activebroker.core.errors import NameTaken, UnknownPlace
+from activebroker.core.errors import InvalidArgument, NameTaken, UnknownPlace
 
 
 @dataclass(frozen=True)
@@ -82,6 +82,10 @@ def test_a_log_is_asked_for_again(fabric, tmp_path):
     assert len({numbers.log(tmp_path, at="atlanta").name for _ in range(2)}) == 1
     with pytest.raises(NameTaken, match=r"it is the log of 'numbers' in .* same arguments"):
         numbers.log(tmp_path, at="atlanta", keep_seconds=5)
+    with pytest.raises(NameTaken, match=r"at 'atlanta', with compression=False\. Give"):
+        numbers.log(tmp_path, at="atlanta", compression=True)
+    with pytest.raises(InvalidArgument, match="got 'off'"):
+        numbers.log(tmp_path, at="atlanta", compression="off")
 
 
 def test_another_filter_under_a_taken_name_is_told_to_upgrade(fabric):
