@@ -27,7 +27,8 @@ def demand(channel: Derived) -> Interest:
     paced = wanted.paced and _paced(wanted.paced, channel)
     wanted = replace(wanted, paced=None)
     # Other filters encode what they forward anew, for which they need whole contents.
-    passes_rows = envelope.passes_on and envelope.only_looks and envelope.projection is not None
+    chooses = envelope.only_looks or envelope.reads is not None
+    passes_rows = envelope.passes_on and chooses and envelope.projection is not None
     fields, wanted = wanted.fields if passes_rows else None, projected(wanted, None)
     is_unchanged = envelope.exact or (channel.type.untyped and envelope.only_looks)
     if wanted != EVERYTHING and not is_unchanged:

@@ -425,6 +425,7 @@ class FilterRunner:
         """Make batches of what was forwarded of a batch."""
         WATCH.get().rest()
         untouched = self._immutable or self._only_looks
+        untouched |= self._reads is not None and batch.projection is not None  # as in `_pass`
         rows = subsequence(events, forwarded) if untouched else None
         if rows is None:
             self._append(forwarded, result)

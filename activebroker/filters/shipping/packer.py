@@ -27,7 +27,6 @@ from activebroker.filters.declarations import (
     is_stateless,
     parameters,
 )
-from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.key_selector import check_keyed
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.needs import needs_of
@@ -46,7 +45,7 @@ from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.findings import findings_of
 from activebroker.filters.shipping.outputs import PackedOutput, is_decided
 from activebroker.filters.shipping.partitioning import check_partitioned
-from activebroker.filters.shipping.projection import Usage, sent
+from activebroker.filters.shipping.projection import Usage, chosen_by, only_looks, sent
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
 from activebroker.filters.tables.checks import check_times
 from activebroker.filters.tables.table import pickled_tables
@@ -146,8 +145,8 @@ def pack(
         exact=extraction.exact
         and not (input_type.untyped or commits or alignment or tracking)
         and spec.output is None,
-        only_looks=(extraction.raises or spec.cls is FunctionFilter) and spec.output is None,
-        reads=_reads(extraction, input_type) if spec.output is None and not keyed else None,
+        only_looks=only_looks(spec, extraction),
+        reads=chosen_by(spec, input_type, extraction),
         in_step=in_step and not (keyed or commits or spec.lineage.counts),
         outputs=outputs,
         decided=outputs is not None and not calls and is_decided(extraction, input_type, output),
@@ -186,14 +185,3 @@ def pack(
     check_partitioned(spec.cls, spec.operator, unsigned)
     # Its stages exchange parcels, so none of them can do without its code.
     return signed(unsigned, key, exact=False, in_step=False, outputs=None)
-
-
-def _reads(extraction: Extraction, input_type: EventType) -> tuple[str, ...] | None:
-    reads = extraction.reads
-    names = () if input_type.untyped else input_type.schema.names
-    # What it reads and is no field is a method, or a property, which may read any.
-    if not extraction.as_it_is or reads is None or not reads <= set(names):
-        return None
-    if input_type.is_dict and not input_type.untyped:  # a stand-in has attributes, not items
-        return None
-    return tuple(name for name in names if name in reads)

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import ANY, EventType
 from activebroker.events.paths import find_path, path_of
+from activebroker.filters.declarations import is_deterministic
 from activebroker.filters.event_time.key_function import KeyFunction
 from activebroker.filters.filter import Everything, FunctionFilter
 from activebroker.filters.key_selector import key_fields
@@ -72,7 +73,7 @@ def needed(
         names += reads.names
         keys = (each.function for each in names if isinstance(each, KeyFunction))
         code = [*reads.code, *(of_function(each, type_) for each in keys)]
-    elif hasattr(spec.instance, "__reads__"):
+    elif hasattr(spec.cls, "__reads__"):
         return Usage(why_all=_FORWARDS, used=None)
     elif spec.operator is not None:  # a pattern or a join, as all of its kind
         return Usage(used=None)
@@ -152,8 +153,41 @@ def as_sent(
     paths, passes_on, why, _ = sent(spec, type_, found, parent, tables)
     if parent or tables or not expressions_of(spec, type_, found):
         found = replace(found, transform=None)
+    if paths is not None and passes_on and (why := _why_whole(spec, type_, found)):
+        paths, why = None, f"it forwards its events, and {why}"
     names = None if paths is None else _names(paths)
     return replace(found, projection=names, passes_on=passes_on, why_all=why)
+
+
+def only_looks(spec: FilterSpec, found: Extraction) -> bool:
+    return (found.raises or spec.cls is FunctionFilter) and spec.output is None
+
+
+def chosen_by(spec: FilterSpec, type_: EventType, found: Extraction) -> tuple[str, ...] | None:
+    """`Envelope.reads`: the fields of a filter that only chooses among events."""
+    if spec.output is not None or issubclass(spec.cls, KeyedFilter):
+        return None
+    names = () if type_.untyped else type_.schema.names
+    # What it reads and is no field is a method, or a property, which may read any.
+    if not found.as_it_is or found.reads is None or not found.reads <= set(names):
+        return None
+    if type_.is_dict and not type_.untyped:  # a stand-in has attributes, not items
+        return None
+    return tuple(name for name in names if name in found.reads)
+
+
+def _why_whole(spec: FilterSpec, type_: EventType, found: Extraction) -> str:
+    """Why the directory's `demand` asks for all fields, whatever a filter's consumers need."""
+    if spec.lineage.partitioned:
+        return "runs on several brokers"
+    may_vary = spec.is_async and not spec.call_options.get("deterministic")
+    if found.outputs is None or may_vary or not is_deterministic(spec.cls):
+        return "may keep state or have effects"
+    if spec.cls.on_error == "stop" and (type_.untyped or not found.exact):
+        return "stops at an error"
+    if not only_looks(spec, found) and (spec.is_async or chosen_by(spec, type_, found) is None):
+        return "may change them"
+    return ""
 
 
 def check_names(spec: FilterSpec, types: list[EventType], used: Iterable[Path] = ()) -> None:
@@ -168,8 +202,8 @@ def of_function(function: object, type_: EventType) -> Extraction:
 
 
 def _reads(spec: FilterSpec, type_: EventType, parent: str) -> Reads | None:
-    ask = getattr(spec.instance, "__reads__", None)
-    return None if ask is None else ask(type_, parent)
+    ask = getattr(type(spec.instance), "__reads__", None)
+    return None if ask is None else ask(spec.instance, type_, parent)
 
 
 def _cannot_raise(spec: FilterSpec, type_: EventType, found: Extraction) -> bool:
