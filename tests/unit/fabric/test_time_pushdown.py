@@ -12,9 +12,11 @@ import pytest
 from brokers_for_tests import until
 
 import activebroker as ab
-from activebroker.events import EventType
+from activebroker.events import EventType, encode
 from activebroker.filters.event_time.progress import Tracking
+from activebroker.matching import Chunk
 from activebroker.matching.interest import Clock, Interest, Paced
+from activebroker.matching.thinning import thinned
 from activebroker.patterns import Pattern
 from activebroker.records.json_blocks import JsonMessages
 from activebroker.records.pacing import pacing
@@ -284,3 +286,18 @@ def test_a_bad_record_advances_no_time(fabric, tmp_path):
     rows[100] |= {"start": 10**6, "fare": 0, "end": "soon"}
     read(channel, tmp_path / "trips.jsonl", rows)
     assert window.outcome() == expected(rows[:100] + rows[101:])
+
+
+def test_a_start_inside_a_thinned_batch_only_makes_fewer_events_late():
+    def late(some):
+        before = lambda trip: max(each.end for each in some if each.n <= trip.n)  # noqa: E731
+        return {each.n for each in some if each.fare > 80 and each.end < before(each) - LATENESS}
+
+    whole, clock = [Trip(**row) for row in trips(count=100)], Clock(Tracking("end", LATENESS))
+    need = Paced(Interest(Predicate.parse("fare > 80").to_json()), (clock,))
+    pieces = thinned(Chunk(encode(EventType.of(Trip), whole, "a", 0, 0), upto=(0, 100)), need, True)
+    thin = [trip for piece, _ in pieces for trip in piece.batch.contents()]
+    pairs = [(late([e for e in thin if e.n >= n]), late(whole[n:])) for n in range(100)]
+    assert late(thin) == late(whole)
+    assert all(found <= true for found, true in pairs)
+    assert any(found != true for found, true in pairs)
