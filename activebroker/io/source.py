@@ -83,10 +83,10 @@ class ColumnarSource(Source, ABC):
     """A source that can leave columns unread. Only one that is exactly once is asked to: it reads
     them again if a subscriber comes that needs more."""
 
-    _fields: Projection = None
+    _wanted_paths: Projection = None
 
     def want_fields(self, fields: Projection) -> None:
-        self._fields = fields
+        self._wanted_paths = fields
 
 
 class MeasurableSource(Source, ABC):

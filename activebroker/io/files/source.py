@@ -78,7 +78,7 @@ class FileSource(MeasurableSource, ColumnarSource):
             self.partitions()
         self._has_listed = False
         with reading(shown(self.url.path)):
-            return self._feed.read(Demand(self._type, self._predicate, self._fields), timeout)
+            return self._feed.read(Demand(self._type, self._predicate, self._wanted_paths), timeout)
 
     def measure(self, partitions: Collection[str]) -> Future[Collection[str]] | None:
         return self._feed.measure() if isinstance(self._feed, Follower) else None

@@ -190,7 +190,7 @@ class ObjectSource(MeasurableSource, ColumnarSource):
                     else:
                         self._reader = TextReader(*given, self._options)
                 return self._reader.read(
-                    Demand(self._type, self._predicate, self._fields), final=True
+                    Demand(self._type, self._predicate, self._wanted_paths), final=True
                 )
         finally:
             if file.error is not None:  # whatever the reader has made of it
