@@ -37,7 +37,7 @@ _MALFORMED = (
 
 
 _ARROW = b"\xff"  # how an Arrow IPC message begins, and no msgpack array does
-_PROJECTION = b"activebroker.projection"  # in the metadata of a schema
+PROJECTION_KEY = b"activebroker.projection"  # in the metadata of a schema
 _TOMBSTONES = b"T"  # ends their trailer
 
 
@@ -68,8 +68,8 @@ class TypeDescription(msgspec.Struct, frozen=True):
 def describe(type: EventType) -> TypeDescription:
     """Describe an event type to another process. The parent of a projection is its whole type."""
     if type.projection is not None:
-        marked = pa.schema([], {_PROJECTION: json.dumps(type.projection)}).serialize().to_pybytes()
-        return TypeDescription(type.name, marked, describe(type.whole), type.fingerprint)
+        marked = pa.schema([], {PROJECTION_KEY: json.dumps(type.projection)}).serialize()
+        return TypeDescription(type.name, bytes(marked), describe(type.whole), type.fingerprint)
     parent = describe(type.parent) if type.parent else None
     schema = type.schema.serialize().to_pybytes()
     defaults = []
@@ -91,7 +91,7 @@ def schema_of(type: TypeDescription) -> pa.Schema:
 
 def projection_of(type: TypeDescription) -> Projection:
     """The fields that events of a type have. Raises `ProtocolError` if they are malformed."""
-    if (text := (schema_of(type).metadata or {}).get(_PROJECTION)) is None:
+    if (text := (schema_of(type).metadata or {}).get(PROJECTION_KEY)) is None:
         return None
     try:
         return msgspec.convert(json.loads(text), tuple[Path, ...])

@@ -14,9 +14,11 @@ from xxhash import xxh3_64_intdigest
 
 from activebroker.core.decoding import UNDECODABLE, decode
 from activebroker.core.errors import Cause, DataDamaged, DataUnavailable
+from activebroker.events.wire import PROJECTION_KEY
 from activebroker.protocol.copies import ROSTER, Head, Key, Record, Roster, Stamp
 
-FORMAT = 1
+FORMAT = 1  # of a new database
+NEWEST = 2  # once it has had projected events, which readers of format 1 would take for damaged
 APPLICATION = int.from_bytes(b"ABdd")
 SCHEMA = (
     f"PRAGMA application_id = {APPLICATION}",
@@ -103,6 +105,8 @@ class Database:
                 digest ^= (checksum := _checksum(each))
                 row = *each.key, *each.stamp, checksum, each.value
                 execute("REPLACE INTO records VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+                if PROJECTION_KEY in each.value:
+                    execute(f"PRAGMA user_version = {NEWEST}")
                 if each.key == ROSTER:
                     head = replace(head, roster=decode(each.value, type=Roster))
             summary = _Summary(head, digest)
@@ -134,15 +138,15 @@ class Database:
         (application,), (version,) = (
             execute(f"PRAGMA {each}").fetchone() for each in ("application_id", "user_version")
         )
-        if application == APPLICATION and version > FORMAT:
+        if application == APPLICATION and version > NEWEST:
             raise DataUnavailable(
                 f"{self.path} has format {version}, and this release of activebroker reads up to "
-                f"{FORMAT}. Install the release that wrote it, or a later one.",
+                f"{NEWEST}. Install the release that wrote it, or a later one.",
                 cause=Cause.NEWER_FORMAT,
                 path=str(self.path),
             )
         is_empty = not application and execute("SELECT 1 FROM sqlite_master").fetchone() is None
-        if (application, version) != (APPLICATION, FORMAT) and not (is_empty and first):
+        if (application != APPLICATION or version < FORMAT) and not (is_empty and first):
             raise self.damaged("it is empty, or not a database of activebroker")
         if writes:
             execute("PRAGMA journal_mode = WAL")

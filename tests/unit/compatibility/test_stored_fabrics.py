@@ -9,8 +9,17 @@ import pytest
 
 HERE = Path(__file__).parent
 PYTHON = "python{}.{}".format(*sys.version_info)
-PROGRAMS = {"fabrics": "payments_for_tests.py", "composites": "composites_for_tests.py"}
-RUNS = [("fabrics", "second"), ("fabrics", "upgraded"), ("composites", "second")]
+PROGRAMS = {
+    "fabrics": "payments_for_tests.py",
+    "composites": "composites_for_tests.py",
+    "narrow": "narrow_for_tests.py",
+}
+RUNS = [
+    ("fabrics", "second"),
+    ("fabrics", "upgraded"),
+    ("composites", "second"),
+    ("narrow", "second"),
+]
 
 
 @pytest.mark.slow(sample=2)

@@ -1,7 +1,8 @@
 """`subscribe(fields=…)`, and what a projection means for dead letters and upgrades."""
 
 import asyncio
-from contextlib import ExitStack
+import sqlite3
+from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass
 from itertools import count, islice
 from queue import SimpleQueue
@@ -262,3 +263,17 @@ def test_narrow_events_wait_in_a_checkpoint_or_at_their_supplier(tmp_path, parti
         shop.close()
         orders.close()
         assert results(events) == [(0, 2, None), (10, 1, None), (20, 1, 210)]
+
+
+@pytest.mark.parametrize(("fields", "version"), [(["id", "user.name"], 2), ("all", 1)])
+@pytest.mark.parametrize("filter", [ab.Map(share), tens(n=Count())], ids=["letter", "waiting"])
+@pytest.mark.slow(sample=2)
+def test_a_directory_with_narrow_events_has_a_newer_format(tmp_path, filter, fields, version):
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+        orders = fabric.channel("orders", Order)
+        derived = orders.derive(filter, fields=fields, at="atlanta", keep=True)
+        derived.subscribe()
+        sell(orders.supplier("shop", keep=True), 0)
+        assert isinstance(filter, Aggregate) or derived.errors.wait(1)
+    with closing(sqlite3.connect(tmp_path / "fabric.db")) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (version,)
