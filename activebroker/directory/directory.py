@@ -34,6 +34,7 @@ from activebroker.directory.engine.request_queue import (
     RequestQueue,
 )
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers import devices
 from activebroker.directory.handlers.channels import Channels
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.membership import Membership
@@ -66,6 +67,7 @@ from activebroker.directory.status.summary import Summary
 from activebroker.directory.status.totals import Gatherer
 from activebroker.directory.tables.tables import Tables
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
+from activebroker.protocol.devices import ReportSpool
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
 from activebroker.protocol.letters import DiscardLetters, LettersPosted, ReadLetters, ReplayLetters
@@ -233,6 +235,8 @@ class Directory:
                 dead_letters.read(self.context, body, done)
             case CommitSource():
                 self._sources.commit(body, done)
+            case ReportSpool():
+                devices.reported(self.context, body, done)
             case DescribeConnector(name):
                 self._connectors.describe(name, done)
             case ClaimName():

@@ -219,7 +219,8 @@ class Orders:
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
                 opened = self._outlets.open(outlet, channel, supplier, stream, again)
-                if order.source:
+                opened.spooled = order.spooled
+                if order.source or order.spooled:
                     opened.serve_source(order.seq)
             case CloseOutlet(outlet, finished):
                 self._close_outlet(outlet, finished)

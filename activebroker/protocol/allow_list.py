@@ -13,6 +13,7 @@ from activebroker.events import ANY, TypeDescription
 from activebroker.protocol import (
     blocks,
     copies,
+    devices,
     flows,
     groups,
     letters,
@@ -99,7 +100,12 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
     Rule.ANSWER: (messages.Answer,),
     Rule.CALL: (messages.Call,),
     Rule.OWN_PROCESS: (requests.Join, requests.Leave, requests.Attach),
-    Rule.OWN_SUPPLIER: (requests.CloseSupplier, requests.Offload, requests.Distribute),
+    Rule.OWN_SUPPLIER: (
+        requests.CloseSupplier,
+        requests.Offload,
+        requests.Distribute,
+        devices.ReportSpool,
+    ),
     Rule.OWN_INLET: (requests.Unsubscribe,),
     Rule.OWN_FILTER: (requests.Reconfigure, requests.DescribeFilter, requests.ReadShared),
     Rule.ANY_ROLE: (requests.OpenChannel, requests.FindLog),

@@ -39,6 +39,7 @@ class OpenOutlet(Request, frozen=True):
     again: bool = False  # continue with the supplier's stream of the node before, if it had one
     source: bool = False  # see `OpenSupplier`
     seq: int | None = None
+    spooled: bool = False
 
 
 class CloseOutlet(Request, frozen=True):

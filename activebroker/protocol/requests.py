@@ -5,6 +5,7 @@ from __future__ import annotations
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.protocol.devices import Count, ReportSpool, SpoolId
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
 from activebroker.protocol.members import AccessRequest
@@ -83,6 +84,11 @@ class OpenSupplier(Request, frozen=True):
     again: bool = False  # it was open when its process lost the fabric, and its stream continues
     source: bool = False  # it is a partition of a source
     seq: int | None = None  # it continues `stream` from there; subscribers may have had more
+    # The id of the spool that it sends from, at `seq`. The directory may choose another `stream`.
+    spool: SpoolId = ""
+    backlog: Count = 0  # see `ReportSpool`
+    dropped: Count = 0
+    offer: str = ""  # a predicate, as JSON, that is true of all its events
 
 
 class CloseSupplier(Request, frozen=True):
@@ -290,6 +296,7 @@ Question = (
     | ReadLetters
     | DescribeFilter
     | CommitSource
+    | ReportSpool
     | DescribeConnector
 )
 

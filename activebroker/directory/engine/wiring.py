@@ -112,7 +112,7 @@ class Wiring:
                     served[subscriber] = NEVER  # the supplier may not have heard what it wants
             else:
                 since = later(since, _served_after(flow))
-                if flow.outlet.source:  # it may read again what was before the subscriber came
+                if flow.outlet.rereads:  # it may read again what was before the subscriber came
                     came = channel.subscribers.get(subscriber, {})
                     since = began = later(since, of_suppliers(came, [flow.outlet.supplier or ""]))
             calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since, began=began))))

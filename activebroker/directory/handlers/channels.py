@@ -45,6 +45,7 @@ from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
+from activebroker.protocol.devices import Device
 from activebroker.protocol.orders import CloseOutlet, OpenOutlet, ReportLog
 from activebroker.protocol.requests import (
     CloseChannel,
@@ -172,20 +173,23 @@ class Channels:
             )
         yield from admit(self._context, self._wiring, channel, body.supplier)
         outlet = Outlet(self._graph.new_id(), body.node, body.supplier, source=body.source)
+        outlet.spooled = bool(body.spool)
         try:
             stream = self._graph.stream(outlet.id) if body.stream is None else body.stream
             outlet.stream = stream
-            how = stream, body.again, body.source, body.seq
+            how = stream, body.again, body.source, body.seq, outlet.spooled
             yield [(body.node, OpenOutlet(outlet.id, channel.name, body.supplier, *how))]
         except ActiveBrokerError:
             self._context.ask(body.node, CloseOutlet(outlet.id, finished=False))  # it may open late
             raise
         self._graph.add_outlet(channel, outlet)
+        if body.spool:
+            channel.devices[body.supplier] = Device(body.spool, stream, body.node, 0.0)
         try:
             if body.again:
                 yield from self._wiring.pushdown.returned(channel, outlet, body.supplier)
                 yield from extend_horizons(self._context, channel, outlet)
-            if body.again or (body.stream is not None and not body.source):
+            if body.again or (body.stream is not None and not outlet.rereads):
                 self._context.recorder.returned(channel, body.supplier)
             yield from announce(
                 self._context, self._graph.children(channel), {body.supplier: stream}

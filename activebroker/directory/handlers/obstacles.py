@@ -43,7 +43,7 @@ def lane_of(body: ChangeRequest) -> tuple[str, str, str] | None:
     """A source that stops closes its suppliers without waiting for them to open. If the closing
     came first, the supplier would keep its name for good."""
     if isinstance(body, OpenSupplier):
-        return (body.channel, body.supplier, body.node) if body.source else None
+        return (body.channel, body.supplier, body.node) if body.source or body.spool else None
     if isinstance(body, CloseSupplier) and body.at is not None:
         return body.channel, body.supplier, body.at
     return None

@@ -30,6 +30,7 @@ from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.interest import interest_of
 from activebroker.matching.rights import narrowed
+from activebroker.protocol.devices import Device
 from activebroker.protocol.roles import FilterRole, Role
 from activebroker.protocol.specs import (
     BY_SUPPLIER,
@@ -162,6 +163,7 @@ class Root(_Channel):
     complete: dict[str, None] = field(default_factory=dict)  # those of them whose streams ended
     # By name, whether each may have unread input; see `handlers/sources.py`.
     sources: dict[str, bool] = field(default_factory=dict)
+    devices: dict[str, Device] = field(default_factory=dict)  # by supplier, open or absent
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct
@@ -254,9 +256,7 @@ class Derived(_Channel, Staged):
         return self.definition.owner
 
     def restricts(self, right: str) -> str:
-        return (
-            "" if right == self.definition.right else right
-        )  # all its events come of allowed rows
+        return "" if right == self.definition.right else right  # all its events are allowed
 
     @property
     def input_right(self) -> str:

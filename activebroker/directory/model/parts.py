@@ -23,6 +23,13 @@ class Outlet:
     source: bool = False  # its supplier is a partition of a source
     stream: int = field(default=0, compare=False)  # the number of its supplier's stream
     relay: str = field(default="", compare=False)  # the relay whose outlet it is, if any
+    spooled: bool = False  # its supplier sends from a spool
+    offer: str = ""  # of its supplier: see `OpenSupplier`
+
+    @property
+    def rereads(self) -> bool:
+        """Whether its supplier repeats, after a crash, all that was not acknowledged."""
+        return self.source or self.spooled
 
 
 @dataclass(slots=True)

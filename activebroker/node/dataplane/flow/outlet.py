@@ -102,6 +102,7 @@ class Outlet(Retention):
         self.has_retained = False  # it has had a subscriber for which events are retained
         # Of a source, which commits what is acknowledged: so all subscribers acknowledge.
         self.is_source = False
+        self.spooled = False  # that source is a spool
         self.serve: Serve | None = None  # sends short selections by shared streams
         # By subscriber, progress that waits: mostly, a later event or later progress replaces it.
         self.progress: dict[str, tuple[Chunk, Lead]] = {}

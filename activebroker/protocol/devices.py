@@ -1,0 +1,40 @@
+"""What the directory knows of devices: suppliers that send from a spool."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from activebroker.protocol.specs import Request
+
+Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+SpoolId = Annotated[str, msgspec.Meta(max_length=64)]
+
+
+class ReportSpool(Request, frozen=True):
+    """From a device whose supplier is open, when these numbers have changed."""
+
+    channel: str
+    supplier: str
+    backlog: Count  # events that are not acknowledged
+    dropped: Count  # since the spool was created
+
+
+class ForgetDevice(Request, frozen=True):
+    """Let no watermark wait for an absent device any longer."""
+
+    channel: str
+    supplier: str
+
+
+class Device(msgspec.Struct, frozen=True):
+    """A stored record: see docs/internals/stored-formats.md."""
+
+    spool: str
+    stream: int
+    node: str  # its last process
+    seen: float  # by the wall clock: when it last opened, reported or went
+    backlog: int = 0
+    dropped: int = 0
+    offer: str = ""
