@@ -4,6 +4,8 @@ Every host has an interface of its own (one end of a veth pair), whose other end
 bridge. A token bucket at the host's end limits what it sends, one at the port's end what it gets.
 The bridge has a namespace too, so nothing of the machine's own network is touched. Needs Linux,
 root (CAP_NET_ADMIN and CAP_SYS_ADMIN), iproute2 and sysctl.
+
+`sites` makes another shape: a hub, and sites behind firewalls on slow links.
 """
 
 from __future__ import annotations
@@ -13,19 +15,27 @@ import os
 import secrets
 import shutil
 import signal
+import struct
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
+from benchmarks.lib.uplink import Uplink
+
 NAMES = Path("/run/netns")  # where `ip netns` keeps namespaces alive
 CLONE_NEWNET = 0x40000000  # the kind that `setns` expects
 SUBNET = "10.213.0"  # of the hosts; nobody outside sees it
+SITES = "10.214"  # each site has a subnet of it
+SITE_MBIT = 1000  # within a site
+UPLINK_QUEUE = "2s"  # that a packet may wait for an uplink, as in a modem
+TUNSETIFF, BARE_TUN = 0x400454CA, 0x1001  # IFF_TUN | IFF_NO_PI
 MTU = 1500  # bytes of an IP packet
 FRAME = MTU + 14  # bytes of it on the link, as the token bucket counts
 SEGMENT = MTU - 52  # bytes of it that are payload of TCP, with timestamps
@@ -46,6 +56,10 @@ class Host:
     namespace: str
     address: str
 
+    def command(self, *words: str) -> list[str]:
+        """The command line that runs a program in this host."""
+        return ["ip", "netns", "exec", self.namespace, *words]
+
 
 def goodput(mbit: float) -> float:
     """The payload bytes a second that TCP can carry over a link of `mbit` Mbit/s."""
@@ -59,19 +73,52 @@ def network(links: Mapping[str, float]) -> Iterator[dict[str, Host]]:
     All of it is gone when the block ends, however it ends (SIGTERM included), and so is every
     process in a host that outlived the block. Raises NamespacesUnavailable.
     """
-    check_system()
-    prefix = f"ab-{secrets.token_hex(4)}"
-    switch = f"{prefix}-switch"
-    hosts = {
-        name: Host(name, f"{prefix}-{name}", f"{SUBNET}.{number}")
-        for number, name in enumerate(links, 1)
-    }
-    former = signal.signal(signal.SIGTERM, _exit)
-    try:
+    with _prefix() as prefix:
+        switch = f"{prefix}-switch"
+        hosts = {
+            name: Host(name, f"{prefix}-{name}", f"{SUBNET}.{number}")
+            for number, name in enumerate(links, 1)
+        }
         _make_switch(switch)
         for number, host in enumerate(hosts.values(), 1):
             _connect(host, switch, f"port{number}", links[host.name])
         yield hosts
+
+
+@contextmanager
+def sites(
+    inner: Mapping[str, Sequence[str]], kbit: float = 64, delay: float = 0.3
+) -> Iterator[tuple[dict[str, Host], dict[str, Uplink]]]:
+    """The host "hub" and sites that admit no connection: hosts by name, and uplinks by site.
+
+    A site has a host of its own name, which can dial the hub, at `kbit` kbit/s and `delay` seconds
+    each way. Its `inner` hosts reach only that host and each other. Ends as `network` does.
+    """
+    with _prefix() as prefix, ExitStack() as stack:
+        hub = Host("hub", f"{prefix}-hub", f"{SUBNET}.1")
+        hosts, uplinks = {"hub": hub}, {}
+        _make_router(hub)
+        for number, (name, others) in enumerate(inner.items(), 1):
+            subnet = f"{SITES}.{number}"
+            site = hosts[name] = Host(name, f"{prefix}-{name}", f"{subnet}.1")
+            _make_router(site)
+            for port, other in enumerate(others, 2):
+                hosts[other] = Host(other, f"{prefix}-{other}", f"{subnet}.{port}")
+                _connect(hosts[other], site.namespace, f"port{port}", SITE_MBIT)
+            near = stack.enter_context(_tunnel(site, "wan0", "default", kbit))
+            far = stack.enter_context(_tunnel(hub, f"wan{number}", f"{subnet}.0/24", kbit))
+            uplinks[name] = stack.enter_context(closing(Uplink(near, far, delay)))
+        yield hosts, uplinks
+
+
+@contextmanager
+def _prefix() -> Iterator[str]:
+    """How the names of new namespaces begin; they are removed when the block ends."""
+    check_system()
+    prefix = f"ab-{secrets.token_hex(4)}"
+    former = signal.signal(signal.SIGTERM, _exit)
+    try:
+        yield prefix
     finally:
         # A second Ctrl-C must not stop the clean-up half-way.
         interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -119,6 +166,38 @@ def _make_switch(namespace: str) -> None:
     except subprocess.CalledProcessError as error:
         raise NamespacesUnavailable(_reason(error)) from error
     _ip("-n", namespace, "link", "set", "bridge0", "up")
+
+
+def _make_router(host: Host) -> None:
+    """Make a host that is the switch of its subnet, and forwards nothing out of it."""
+    _make_switch(host.namespace)
+    _ip("-n", host.namespace, "addr", "add", f"{host.address}/24", "dev", "bridge0")
+    _ip("-n", host.namespace, "link", "set", "lo", "up")
+    settings = f"net.ipv4.tcp_congestion_control={TCP}", "net.ipv4.ip_forward=0"
+    _run(*host.command("sysctl", "-qw", *settings))
+
+
+@contextmanager
+def _tunnel(host: Host, device: str, route: str, kbit: float) -> Iterator[int]:
+    """The descriptor of a new TUN device, from which the host's packets for `route` are read."""
+    import fcntl  # not on Windows
+
+    try:
+        # A device belongs to the namespace of the thread that has opened it.
+        with ThreadPoolExecutor(1, initializer=enter, initargs=(host.namespace,)) as thread:
+            descriptor = thread.submit(os.open, "/dev/net/tun", os.O_RDWR).result()
+    except OSError as error:
+        raise NamespacesUnavailable(f"no TUN device: {error}") from error
+    try:
+        fcntl.ioctl(descriptor, TUNSETIFF, struct.pack("16sH22x", device.encode(), BARE_TUN))
+        here = "-n", host.namespace
+        bucket = "tbf", "rate", f"{kbit:g}kbit", "burst", str(FRAME + 100), "latency", UPLINK_QUEUE
+        _run("tc", *here, "qdisc", "add", "dev", device, "root", *bucket)
+        _ip(*here, "link", "set", device, "up")
+        _ip(*here, "route", "add", route, "dev", device, "src", host.address)
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 def _connect(host: Host, switch: str, port: str, mbit: float) -> None:
