@@ -157,7 +157,7 @@ class EventQueue:
             and certain
             and batch.num_rows == 1
             and nbytes <= LONE_BYTES
-            and (self.fields is None or self.fields == batch.projection)
+            and self.fields == batch.type.projection
         ):
             with POOL.lock:  # which also keeps the callback from reporting
                 if self.offer(Handout(batch), [0]):
@@ -170,7 +170,7 @@ class EventQueue:
             if (row := min(set(raised).difference(objects.unreadable), default=None)) is not None:
                 (self.undecided or self.warn_once)(batch, row)
             batch = batch.take(sorted(answers))
-        if self.fields is not None:
+        if self._error or self.fields != batch.type.projection:
             try:
                 batch = batch.slice(0, 0) if self._error else batch.project(self.fields)
             except FieldNotSent as error:

@@ -63,7 +63,7 @@ class Subscriptions:
                     continue
                 if (
                     inlet not in uncertain
-                    and (queue.fields is None or queue.fields == batch.projection)
+                    and queue.fields == batch.type.projection
                     and (queue.type is fitting or batch.type.is_a(queue.type))
                 ):
                     fitting = queue.type

@@ -252,3 +252,41 @@ def test_the_tables_of_status_show_the_copies_and_why_a_filter_waits(tmp_path):
     shown = " ".join(console.export_text().split())
     assert re.search("Data directories .* local current", shown)
     assert re.search("Filters that wait for a place .* sums .*a_module_of_one_run", shown)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reads", [True, False])
+def test_narrow_events_that_have_waited_are_reported_where_more_is_needed(tmp_path, reads):
+    class Narrow(ab.FIFOFilter):
+        shared, needs = True, Needed()
+
+        def enqueue(self, event):
+            super().enqueue(event.replace(Order("", event.content.cents)))
+
+    class Wide(ab.FIFOFilter):
+        shared = True
+
+        def enqueue(self, event):
+            if not reads or event.content.card == "a":
+                super().enqueue(event)
+
+    def chain(fabric):
+        paid = deploy(fabric, lambda order: order.cents > 0, "paid")
+        paid.derive(Narrow, name="sums", at="atlanta", keep=True, fields=["cents"])
+
+    leave_unloadable(tmp_path, chain)
+    with fabric_in(tmp_path) as fabric:
+        until(lambda: "a_module_of_one_run" in channel_status(fabric, "sums")["waits"])
+        sums = fabric.channel("sums")
+        with sums.subscribe(timeout=30) as events, fabric.channel("orders").supplier() as shop:
+            with fabric.channel("paid").subscribe(fields=["cents"], timeout=30) as passed:
+                shop.publish(Order("a", 5))
+                assert cents(passed, 1) == [5]
+            sums.upgrade(Wide, fields="all")
+            shop.publish(Order("a", 6))
+            if reads:
+                assert cents(events, 1) == [6]
+                assert [letter.projection for letter in sums.errors] == [("cents",)]
+            else:
+                with pytest.raises(errors.FieldNotSent):
+                    cents(events, 1)
