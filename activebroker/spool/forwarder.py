@@ -1,0 +1,267 @@
+"""Sends a lane's events through one node, as a partition of an exactly-once source does.
+
+After any failure it opens the supplier again at the lane's cursor, and subscribers drop what they
+have had. Only events that are on disk are sent, so no number is given to two events.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, Protocol
+
+from activebroker.core.errors import ActiveBrokerError, Closed, LogUnavailable, Unreachable
+from activebroker.core.timeouts import REQUEST_TIMEOUT
+from activebroker.events import Batch
+from activebroker.filters.shipping.system_envelopes import pack_sequencer
+from activebroker.io.driver.host import Steps
+from activebroker.io.driver.partition import Demand, Partition
+from activebroker.matching import EVERYTHING
+from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.protocol.devices import ReportSpool
+from activebroker.protocol.messages import CallBody
+from activebroker.protocol.requests import CloseSupplier, OpenChannel, OpenSupplier
+from activebroker.protocol.sources import Cursor
+from activebroker.protocol.specs import CAUSAL
+from activebroker.spool.lane import Lane
+
+log = logging.getLogger(__name__)
+IDLE = float("inf")  # seconds: until it is woken
+SYNC_EVERY, REPORT_EVERY = 1.0, 10.0  # seconds
+FIRST_RETRY, LAST_RETRY = 0.5, 30.0
+GATHERING = 2.0  # seconds for further subscribers in a new fabric, after the awaited one
+ALL: Demand = frozenset([EVERYTHING])
+
+
+class Host(Protocol):
+    """See `activebroker.io.driver.host.Host`."""
+
+    name: str
+    key: bytes  # signs filters
+    fabric: str  # changes when the directory has lost its records
+
+    @property
+    def is_lost(self) -> bool: ...
+    def now(self) -> float: ...
+    def wake(self) -> None: ...
+    def ask(self, body: CallBody, patience: float) -> Future[Any]: ...
+    def supply(self, partition: Partition) -> None: ...
+    def sync(self, outlet: int) -> Future[Any]: ...
+
+
+class Feed(Partition):
+    """Offers all events, whoever wants them."""
+
+    stream = 0
+    is_logged = is_wanted = False
+
+    @property
+    def demand(self) -> Demand:
+        return ALL
+
+    def see(self, outlet: Outlet, connected: bool = False) -> None:
+        if outlet.subscribers.version != self._version and not outlet.ended:
+            subscribers = list(outlet.subscribers.values())
+            self.is_logged = any(each.stores for each in subscribers)
+            self.is_wanted = bool(subscribers)
+            self.stream, self._version, self.seen = outlet.stream, outlet.subscribers.version, True
+            self._changed()
+
+
+class Forwarder:
+    """Continue `run()` when its host is woken, and after a change of the lane."""
+
+    def __init__(self, lane: Lane, host: Host) -> None:
+        self.lane = lane
+        self.feed: Feed | None = None  # while its supplier is open
+        self.sent = lane.record.cursor  # the node has taken the events before it
+        self._host = host
+        self._names = lane.record.channel, lane.record.supplier
+        self._retry = FIRST_RETRY
+        self._reported, self._report_due = (0, 0), IDLE
+        self._opened = lane.record  # as it was when the supplier was opened
+
+    @property
+    def is_needed(self) -> bool:
+        return self.lane.is_open or not self.lane.is_settled
+
+    def run(self) -> Steps[None]:
+        """Ends when the node has lost its fabric."""
+        lane, host = self.lane, self._host
+        while not host.is_lost:
+            try:
+                yield from self._until(lambda: self.is_needed)
+                feed = yield from self._open()
+                yield from self._await_subscribers(feed)
+                lane.error = None
+                yield from self._send(feed)
+                yield from self._close(feed)
+            except ActiveBrokerError as error:
+                self.feed = None
+                if host.is_lost:
+                    return
+                self._complain(error, logging.ERROR)
+                host.ask(CloseSupplier(*self._names, True, host.name), REQUEST_TIMEOUT)
+                yield from self._sleep(self._retry)
+                self._retry = min(2 * self._retry, LAST_RETRY)
+
+    def _open(self) -> Steps[Feed]:
+        lane, host = self.lane, self._host
+        if not lane.creates and lane.record.fabric == host.fabric:
+            yield from self._ask(OpenChannel(lane.record.channel, None))  # raises if it was closed
+        record = lane.record
+        sequencer = pack_sequencer(lane.type, key=host.key) if record.order == CAUSAL else None
+        how = record.type, record.routing, record.order, sequencer
+        yield from self._ask(OpenChannel(record.channel, *how))
+        lane.creates = False
+        self.sent = min(record.cursor, self._limit())
+        self._reported = lane.backlog, record.dropped
+        feed = Feed(*self._names, Cursor(), host.now, host.wake)
+        feed.outlet = yield from self._ask(
+            OpenSupplier(
+                *self._names,
+                host.name,
+                record.stream,
+                seq=self.sent,
+                spool=record.spool,
+                backlog=lane.backlog,
+                dropped=record.dropped,
+                offer=record.offer,
+            )
+        )
+        self._opened = record
+        host.supply(feed)
+        yield from self._until(lambda: feed.seen, feed)
+        if feed.stream != record.stream:
+            lane.store(stream=feed.stream)
+        self.feed = feed
+        return feed
+
+    def _await_subscribers(self, feed: Feed) -> Steps[None]:
+        """A fabric that has just begun would acknowledge the backlog because it has nobody yet."""
+        record = self.lane.record
+        if record.fabric == self._host.fabric:
+            return
+
+        def is_complete() -> bool:
+            return feed.is_logged if record.logged else feed.is_wanted or not record.awaits
+
+        if not is_complete():
+            what = "a log, as it had before: call channel.log" if record.logged else "a subscriber"
+            text = f"Channel {record.channel!r} is in a new fabric, and has yet to get {what}."
+            self._complain(Unreachable(text), logging.WARNING)
+            yield from self._until(is_complete, feed)
+            yield from self._sleep(GATHERING)
+        self._acknowledged(feed, record.cursor)
+
+    def _send(self, feed: Feed) -> Steps[None]:
+        """Until all is acknowledged before a boundary, or the supplier has to be closed."""
+        lane, host = self.lane, self._host
+        batches: deque[Batch] = deque()
+        taken: Future[bool] | None = None
+        synced: Future[Any] | None = None
+        offered = syncing = self.sent
+        due = 0.0
+        while True:
+            if taken is not None and taken.done():
+                taken, self.sent = None, offered
+            if synced is not None and synced.done():
+                synced.result()
+                synced, self._retry = None, FIRST_RETRY
+                self._acknowledged(feed, syncing)
+            if isinstance(feed.error, Closed):  # a later channel of its name is not to get these
+                yield from self._result(host.sync(feed.outlet))
+                self._acknowledged(feed, self.sent)
+            self._check(feed)
+            record, limit = lane.record, self._limit()
+            if (record.type, record.offer) != (self._opened.type, self._opened.offer):
+                return
+            if taken is None and not batches and max(self.sent, record.cursor) < limit:
+                batches += lane.read(max(self.sent, record.cursor), limit)
+            if taken is None and (batches or self.sent < limit):
+                batch = batches.popleft() if batches else None  # None: the rest was dropped
+                offered = limit if batch is None else batch.last_seq + 1
+                taken = self._watched(feed.offer(batch, offered, ALL))
+            wait, is_last = self._report(), bool(record.boundaries) or not lane.is_open
+            if synced is None and syncing < self.sent:
+                if host.now() >= due - 1e-6 or lane.is_urgent or (is_last and taken is None):
+                    lane.is_urgent &= taken is not None
+                    syncing, due = self.sent, host.now() + SYNC_EVERY
+                    synced = self._watched(host.sync(feed.outlet))
+                else:
+                    wait = min(wait, due - host.now())
+            elif synced is None and taken is None:
+                self._acknowledged(feed, self.sent)  # its subscribers may have changed
+                if record.boundaries or not self.is_needed:
+                    return
+            yield wait
+
+    def _close(self, feed: Feed) -> Steps[None]:
+        lane, self.feed = self.lane, None
+        boundary = next(iter(lane.record.boundaries), None)
+        if boundary is not None and min(self.sent, lane.record.cursor) < boundary.seq:
+            boundary = None
+        feed.keep = boundary is None or not boundary.ends
+        if not feed.keep:
+            lane.store()  # after its end, the stream cannot be opened at an earlier number
+        yield from self._ask(CloseSupplier(*self._names, feed.keep, self._host.name))
+        if boundary is not None:
+            yield from self._result(self._host.sync(feed.outlet))
+            lane.note(stream=None, spool=lane.record.writer, boundaries=lane.record.boundaries[1:])
+            lane.store()
+
+    def _limit(self) -> int:
+        return next((each.seq for each in self.lane.record.boundaries), self.lane.next)
+
+    def _acknowledged(self, feed: Feed, seq: int) -> None:
+        cursor, fabric = max(seq, self.lane.record.cursor), self._host.fabric
+        self.lane.note(cursor=cursor, fabric=fabric, logged=feed.is_logged, awaits=feed.is_wanted)
+        with suppress(LogUnavailable):  # an older cursor only makes subscribers drop more
+            self.lane.store()
+
+    def _report(self) -> float:
+        """Tell the directory of a backlog. Returns the seconds until that is due again."""
+        lane, now = self.lane, self._host.now()
+        numbers = lane.backlog, lane.record.dropped
+        self._report_due = min(self._report_due, now + REPORT_EVERY)  # most are gone by then
+        if numbers != self._reported and (now >= self._report_due - 1e-6 or not lane.backlog):
+            self._reported = numbers
+            self._host.ask(ReportSpool(*self._names, *numbers), REQUEST_TIMEOUT)
+        if numbers == self._reported:
+            self._report_due = IDLE
+        return self._report_due - now
+
+    def _complain(self, error: ActiveBrokerError, level: int) -> None:
+        if str(error) != str(self.lane.error):
+            log.log(level, "The events of supplier %r stay in its spool: %s", self._names[1], error)
+        self.lane.error = error
+
+    def _ask(self, body: CallBody) -> Steps[Any]:
+        return self._result(self._host.ask(body, REQUEST_TIMEOUT))
+
+    def _result(self, future: Future[Any]) -> Steps[Any]:
+        yield from self._until(self._watched(future).done)
+        return future.result()
+
+    def _watched(self, future: Future[Any]) -> Future[Any]:
+        future.add_done_callback(lambda _: self._host.wake())
+        return future
+
+    def _until(self, is_done: Callable[[], bool], feed: Feed | None = None) -> Steps[None]:
+        while not is_done():
+            self._check(feed)
+            yield IDLE
+
+    def _sleep(self, seconds: float) -> Steps[None]:
+        end = self._host.now() + seconds
+        while (left := end - self._host.now()) > 1e-6:
+            yield left
+
+    def _check(self, feed: Feed | None) -> None:
+        if self._host.is_lost:
+            raise Unreachable("This process has lost its fabric.")
+        if feed is not None and feed.error is not None:
+            raise feed.error

@@ -1,0 +1,162 @@
+"""A lane: the log of one supplier in a spool, and the record of how far it is acknowledged."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.events import Batch, EventType, TypeDescription
+from activebroker.log.runs import joined
+from activebroker.matching import Chunk
+from activebroker.node.inputs import Unread
+from activebroker.protocol.specs import Ordering
+from activebroker.spool.storage import Storage
+
+LANES = "lane\n"  # begins the names of their blobs and logs
+READ_BYTES = 1 << 20
+RECENT_BYTES, RECENT_BATCHES = 8 << 20, 256  # that a forwarder need not read from the disk
+
+
+class Boundary(msgspec.Struct, frozen=True):
+    """The events from `seq` on are in a new stream. `ends`: the one before gets an end."""
+
+    seq: int
+    ends: bool
+
+
+class LaneRecord(msgspec.Struct, frozen=True):
+    """A stored record: see docs/internals/stored-formats.md."""
+
+    channel: str
+    supplier: str
+    type: TypeDescription
+    routing: str | None = None
+    order: Ordering | None = None
+    offer: str = ""
+    writer: str = ""  # the id of the spool that has appended last
+    spool: str = ""  # and of the one that has begun the stream
+    stream: int | None = None
+    cursor: int = 0  # all events before it are acknowledged or dropped
+    dropped: int = 0
+    boundaries: tuple[Boundary, ...] = ()
+    fabric: str = ""  # in which the cursor has advanced
+    logged: bool = False  # its channel had a log there
+    awaits: bool = False  # in another fabric, it waits for a first subscriber
+
+
+def lane_name(channel: str, supplier: str) -> str:
+    return f"{LANES}{len(channel)}\n{channel}\n{supplier}"
+
+
+class Lane:
+    """Only the spool's thread calls its methods; any thread may read its attributes."""
+
+    def __init__(self, storage: Storage, record: LaneRecord, type: EventType) -> None:
+        self.name = lane_name(record.channel, record.supplier)
+        self.record, self.type = record, type
+        self.log = storage.log(self.name, type)
+        self.log.open()
+        self.next = self.log.next  # all events before it are on disk
+        self.is_open = False  # the program has a supplier for it
+        self.creates = False  # its channel, even if that was closed
+        self.is_urgent = False  # somebody waits for its acknowledgement
+        self.error: ActiveBrokerError | None = None  # why its events do not leave
+        self._storage = storage
+        self._stored = record
+        self._is_broken = False
+        self._recent: deque[Batch] = deque()
+        self._recent_bytes = 0
+        self._count_dropped()
+
+    @property
+    def backlog(self) -> int:
+        return self.next - self.record.cursor
+
+    @property
+    def is_settled(self) -> bool:
+        return not self.backlog and not self.record.boundaries
+
+    def note(self, **changes: Any) -> None:
+        """Change the record in memory: a full disk gets room by what is acknowledged."""
+        self.record = replace(self.record, **changes)
+
+    def store(self, **changes: Any) -> None:
+        """Write the record; the changes hold only if that succeeds."""
+        if (record := replace(self.record, **changes)) != self._stored:
+            self._storage.save(self.name, msgspec.msgpack.encode(record))
+        self.record = self._stored = record
+
+    def end(self) -> None:
+        """End the stream after what was appended."""
+        if (end := Boundary(self.next, True)) not in self.record.boundaries:
+            self.store(boundaries=(*self.record.boundaries, end))
+
+    def retype(self, type: EventType) -> None:
+        """Raises ChannelTypeConflict unless the type is a version of the log's."""
+        self._is_broken = True
+        self.log.close()
+        other = self._storage.log(self.name, type)
+        other.open()
+        self.log, self._is_broken = other, False
+
+    def append(self, batches: Sequence[Batch]) -> None:
+        """Write and sync batches that are numbered from `next` on. After an error, repeat the call
+        with the same batches first: the log may have some of them."""
+        self._mend()
+        self._is_broken = True
+        batches = [batch for batch in batches if batch.first_seq >= self.next]
+        for batch in batches:
+            self.log.append(self.record.supplier, (0, batch.last_seq + 1), Chunk(batch))
+        self.log.commit()
+        self._is_broken, self.next = False, self.log.next
+        self._recent += batches
+        self._recent_bytes += sum(batch.nbytes for batch in batches)
+        while self._recent_bytes > RECENT_BYTES or len(self._recent) > RECENT_BATCHES:
+            self._recent_bytes -= self._recent.popleft().nbytes
+
+    def read(self, seq: int, upto: int) -> list[Batch]:
+        """The next events in few batches. `upto` is `next`, or a boundary."""
+        found: list[Batch] = []
+        while self._recent and (first := self._recent[0].first_seq) <= seq < upto:
+            batch = self._recent.popleft()
+            self._recent_bytes -= batch.nbytes
+            if first == seq:
+                found.append(batch)
+                seq += len(batch)
+        if not found:
+            records = self.log.read(seq, upto, READ_BYTES)
+            found = [e.batch for e in records if not isinstance(e, Unread) and e.batch]
+        runs: list[list[Batch]] = []
+        nbytes = 0
+        for batch in found:
+            nbytes += batch.nbytes
+            if runs and runs[-1][0].type == batch.type and nbytes <= READ_BYTES:
+                runs[-1].append(batch)
+            else:
+                runs.append([batch])
+                nbytes = batch.nbytes
+        return [joined(run) if len(run) > 1 else run[0] for run in runs]
+
+    def drop_before(self, position: int) -> None:
+        self._mend()
+        self._is_broken = True
+        try:
+            self.log.drop_before(position)
+            self._is_broken = False
+        finally:
+            self._count_dropped()
+
+    def _mend(self) -> None:
+        if self._is_broken:
+            self.log.open()
+            self._is_broken, self.next = False, self.log.next
+
+    def _count_dropped(self) -> None:
+        """The count follows from the log, so no crash loses it."""
+        if (missing := self.log.first - self.record.cursor) > 0:
+            self.note(cursor=self.log.first, dropped=self.record.dropped + missing)
