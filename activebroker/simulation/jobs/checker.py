@@ -131,8 +131,8 @@ class Checker:
 
     def _read(self, reader: Reader) -> Iterator[str]:
         got = []
-        for batch in reader.batches():
-            for content in self._contents(reader, batch):
+        for number, batch in enumerate(reader.batches()):
+            for content in self._contents(reader, number, batch):
                 reading = as_reading(content)
                 got.append(
                     Row(reading.n, reading.group, reading.trace, supplier_in(batch.supplier))
@@ -146,9 +146,9 @@ class Checker:
         else:
             yield from self._accounted(reader, got)
 
-    def _contents(self, reader: Reader, batch: Batch) -> list[Any]:
+    def _contents(self, reader: Reader, number: int, batch: Batch) -> list[Any]:
         """Readings get the fields that the subscription has not asked for from the oracle."""
-        fields = reader.consumer.interest.fields if reader.consumer else None
+        fields = reader.fields if number < reader.whole_from else None
         if not batch.type.has(fields):
             self._world.violated("fields", f"{reader.name} gets {batch.projection} for {fields}")
             return []

@@ -67,6 +67,8 @@ class Reader:
     narrow: Narrow | None = None
     has_unsubscribed: bool = False
     has_switched: bool = False
+    fields: projection.Projection = None
+    whole_from: float = math.inf  # the number of the first batch after a switch
     _before_last: int = 0  # so many batches are known to have none of the last events
 
     @property
@@ -208,6 +210,7 @@ class Readers:
         self.all.append(
             reader := Reader(who, depth, began, lambda: intake.batches, consumer, narrow)
         )
+        reader.fields = interest.fields
         return reader
 
     def _draw_fields(self, depth: int) -> projection.Projection:
@@ -245,7 +248,8 @@ class Readers:
         def switched() -> None:
             host.intakes[inlet] = host.intakes.pop(consumer.inlet, consumer.intake)
             consumer.channel, consumer.inlet = chain.channels[new], inlet
-            reader.has_switched = True
+            reader.has_switched, consumer.interest = True, EVERYTHING
+            reader.whole_from = min(reader.whole_from, len(reader.batches()))
             self._programs.took_effect(Feature.SWITCH)
 
         host.switches[inlet], chain.switched = switched, reader.depth
