@@ -78,6 +78,7 @@ from activebroker.node.inputs import (
 )
 from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
+from activebroker.node.links.forwarding import Forwarding
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
@@ -109,6 +110,7 @@ from activebroker.protocol.messages import (
     Heard,
     ToDirectory,
 )
+from activebroker.protocol.parcel import MARK
 from activebroker.protocol.routing import ToRouter
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
@@ -149,6 +151,7 @@ class Node(Components):
         self._local: deque[tuple[Body, Buffers]] = deque()
         self.calls = Calls(context, self.peers)
         self.detector = FailureDetector(context, self.peers)
+        self.forwarding = Forwarding(self.peers, self._hub)
         self._ticking = False
         self.plane = Plane(context)
         self.outlets = Outlets(self.plane)
@@ -187,6 +190,14 @@ class Node(Components):
         Raises ProtocolError for a frame that cannot be decoded, and for a message that its sender
         may not send; that message has changed nothing.
         """
+        forwarding = self.forwarding
+        if type(input) is FrameArrived and (forwarding.is_used or input.head[:1] == MARK):
+            effects = forwarding.receive(input, now, self._handle)
+        else:
+            effects = self._handle(input, now)
+        return forwarding.route(effects, now) if forwarding.is_used else effects
+
+    def _handle(self, input: Input, now: float) -> list[Effect]:
         self.plane.catch_up()
         self.context.now = now
         match input:
@@ -431,6 +442,7 @@ class Node(Components):
             self._lose(peer)
             self._settle()  # first handle the loss of one peer, then that of the next
         self.detector.knock()
+        self.forwarding.tick(self.context.directory, self.context.now)
         self.peers.tick(self.context.now)
         self.inlets.streams.tick(bool(self.moves.under_way()))
         self.stages.tick(self.peers.links)
@@ -445,6 +457,10 @@ class Node(Components):
 
     def members_changed(self, members: tuple[Member, ...]) -> None:
         peer_loss.members_changed(self, members)
+        self.forwarding.members_changed()
+
+    def _hub(self) -> Member | None:
+        return self.peers.members.get(self.context.directory)
 
     def _lose(self, peer: str) -> None:
         peer_loss.lose(self, peer)

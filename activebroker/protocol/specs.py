@@ -56,6 +56,16 @@ class Member(msgspec.Struct, frozen=True):
     data: DataId | None = None
     # An invited member's broker. It is not `is_broker`, so only users choose it as a place.
     is_guest: bool = False
+    gateway: bool = False  # a broker that is dialled only from inside its site
+    via: str = ""  # the gateway through which it has joined
+
+    @property
+    def site(self) -> str:
+        """The gateway behind which alone its address means something; empty if there is none."""
+        return self.name if self.gateway else self.via
+
+    def address_for(self, other: Member) -> str | None:
+        return self.address if self.site in ("", other.site) else None
 
 
 class ChannelInfo(msgspec.Struct, frozen=True):

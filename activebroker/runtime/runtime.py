@@ -140,6 +140,7 @@ class Runtime:
             else Node(member, directory or member.name, *how, stored)
         )
         self._succession, self._node.peers.traffic = succession, transport.traffic
+        self._node.forwarding.hops.gateway = contact if member.via else None
         self._departs_for = ""  # the reason, if it is asked to depart
         if directory is not None:
             # Until it tells the members, the directory is the only one known.
@@ -200,9 +201,8 @@ class Runtime:
     def entrances(self) -> str:
         """If the fabric outlives any broker: the addresses of its other brokers, with commas
         between them. Otherwise empty."""
-        members = self._node.peers.members
-        brokers = [each for each in members.values() if each.is_broker and each.name != self.name]
-        return ",".join(each.address or "" for each in brokers if REGISTRAR in members)
+        outlives = REGISTRAR in (peers := self._node.peers).members or peers.me.via
+        return ",".join(each.address or "" for each in peers.entrances() if outlives)
 
     @property
     def data_id(self) -> DataId | None:

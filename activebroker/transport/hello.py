@@ -29,7 +29,7 @@ from activebroker.core.names import owned_by
 from activebroker.core.release import __version__
 from activebroker.protocol import frame
 from activebroker.protocol.copies import Head
-from activebroker.protocol.specs import DataId
+from activebroker.protocol.specs import DataId, Member
 from activebroker.transport.addresses import host_of, ip_of, parts_of, reach
 from activebroker.transport.curve import client_socket, connect, key_pair
 from activebroker.transport.poller import told_by
@@ -61,6 +61,7 @@ class Hello(msgspec.Struct, frozen=True):
     head: Head | None = None  # of a broker that waits for its fabric: what it has
     details: tuple[tuple[str, Detail], ...] = ()  # of the refusal
     orphaned: bool = False  # it is a broker without a data directory, and has lost its fabric
+    gateway: Member | None = None  # through which all go that join here
 
     def refusing(self, why: Refusal | None) -> Hello:
         details = why[2] if why is not None and len(why) == 3 else ()

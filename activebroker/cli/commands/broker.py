@@ -32,6 +32,7 @@ from activebroker.core.toml_file import read_document
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.fabric import connect, find_key
 from activebroker.fabric.broker.endpoints import check_listening, outermost
+from activebroker.fabric.broker.fabric_key import first_of
 from activebroker.fabric.broker.startup import step_down
 from activebroker.fabric.broker.supervisor import LOOK_UP, Keeper
 from activebroker.fabric.http_port import Http, open_port
@@ -80,12 +81,12 @@ def _directory(given: str | Path) -> Path:
 def broker(
     context: typer.Context,
     listen: Annotated[
-        str,
+        str | None,
         typer.Option(
             metavar="tcp://HOST:PORT",
             help="The address to listen on; * is any free port. Put an IPv6 host in brackets.",
         ),
-    ],
+    ] = None,
     name: Annotated[
         str | None,
         typer.Option(help="The place's name in derive(at=...); this machine's name by default."),
@@ -151,6 +152,23 @@ def broker(
             help="The broker's zone, for routing; clients use a broker in their own zone."
         ),
     ] = "",
+    gateway: Annotated[
+        bool | None,
+        typer.Option(
+            "--gateway/--no-gateway",
+            help="With --join: only its own site reaches --listen, and processes that connect "
+            "there share its connection to the hub. By default: if it has a --zone other than the "
+            "hub's, and the hub cannot dial it.",
+        ),
+    ] = None,
+    no_listen: Annotated[
+        bool,
+        typer.Option(
+            "--no-listen",
+            help="Only dial out: a gateway that needs no --listen. Without that, it has a loopback "
+            "port for the programs of its own machine.",
+        ),
+    ] = False,
     routing: Annotated[
         str,
         typer.Option(
@@ -239,8 +257,12 @@ def broker(
     """Run a broker until Ctrl-C, SIGTERM or stop_broker. If it fails, it ends with exit code 70."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     logging.getLogger("activebroker").setLevel(logging.INFO)
+    if listen is None and not no_listen:
+        context.fail("Missing option '--listen'. A broker that only dials out takes --no-listen.")
+    listen, gateway = "tcp://127.0.0.1:*" if listen is None else listen, no_listen or gateway
     check_listening(listen, advertise)
-    key = find_key(key, address=outermost(listen, advertise))
+    hub = first_of(join) if gateway and join else None
+    key = find_key(key, address=outermost(listen, advertise, hub))
     name = platform.node() if name is None else name
     budget = Budget(deaths_by_one_event, deaths_in_a_minute)
     port = None
@@ -270,6 +292,7 @@ def broker(
             compression=compression,
             budget=budget,
             zone=zone,
+            gateway=gateway,
             routing=routing,
             replicated=replicated,
             limits=context.meta.get("limits"),

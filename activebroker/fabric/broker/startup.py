@@ -87,6 +87,7 @@ def serve(
     head: Head | None = None,
     limits: Policy | str | PathLike[str] | None = None,
     compression: bool | None = None,
+    gateway: bool | None = None,
 ) -> Runtime:
     """Start a broker in this process, and return its runtime.
 
@@ -112,6 +113,9 @@ def serve(
     `limits` is what it grants filters: a `Policy`, or the path of a TOML file with a table
     `[limits]`; see docs/operate/resources.md. `compression`: see `connect`.
 
+    A `gateway` is dialled only from inside its site, and carries all traffic of the processes that
+    join at its address; see docs/guide/devices.md.
+
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
     check_name(name)
@@ -120,6 +124,7 @@ def serve(
     check_listening(listen, advertise)
     check_zone(zone)
     check_policy(routing)
+    check_gateway(gateway, key, join_address is not None, data is not None)
     limits = check_limits(limits)
     importlib.import_module("activebroker.directory.directory")  # not in the middle of an election
     if join_address is not None:
@@ -139,6 +144,7 @@ def serve(
             data=data,
             limits=limits,
             compression=compression,
+            gateway=False if guest or data is not None else gateway,
         )
     transport = ZeroMQTransport(
         name, key, listen, None, advertise or advertised(listen), compression
@@ -199,6 +205,7 @@ def join_fabric(
     fabric: str = "",
     limits: Policy | str | PathLike[str] | None = None,
     compression: bool | None = None,
+    gateway: bool | None = False,
 ) -> Runtime:
     """Start a node and join the fabric of the broker at `address`. `listen`: see `connect`;
     `advertise`, `replace`, `again`, `helpers`, `data`, `limits`: see `serve`. With the id of a
@@ -209,35 +216,44 @@ def join_fabric(
     waits = not (is_broker or is_guest or again)
     hello = _claim(address, key, Claim(name, replace, again), waits, fabric)
     own = Hello(name, hello.directory, hello.directory_address, data=hello.data)
+    contact = hello.gateway or Member(hello.name, hello.directory_address, True, 0)
+    if contact.gateway and (gateway or data is not None):
+        raise InvalidOption(
+            f"{contact.name!r} is a gateway, and a broker behind it can be no gateway and have no "
+            "data directory. Join a broker outside the site, or leave out that option."
+        )
     if listen and not isinstance(listen, str):
-        listen = facing(hello.directory_address)
+        listen = facing(contact.address or "")
     if advertise == hello.directory_address and name != hello.name:
         raise InvalidOption(
             f"{advertise} is the address of another process of the fabric. Each needs its own: "
             "behind a load balancer, advertise a port or a name that leads to this one only."
         )
     if listen:
-        advertise = advertise or advertised(listen, hello.directory_address)
+        advertise = advertise or advertised(listen, contact.address)
     transport = ZeroMQTransport(name, key, listen or None, own, advertise, compression)
     member = Member(
         name,
         transport.address,
         is_broker,
         _incarnation(),
-        zone,
-        replica=_replica(replica),
+        contact.zone or zone or (name if gateway else ""),
+        replica=_replica(replica and not (gateway or contact.gateway)),
+        gateway=bool(gateway),
+        via=contact.site,
         data=data_id(data),
         is_guest=is_guest,
     )
     replicated = hello.directory == REGISTRAR
     if replicated:  # the registrar has no address: each member says where its leader is
-        transport.hello = Hello(name, REGISTRAR, transport.address or "", data=hello.data)
+        own = Hello(name, REGISTRAR, transport.address or "", data=hello.data)
+    transport.hello = structs.replace(own, gateway=member if gateway else hello.gateway)
     runtime = Runtime(
         member,
         transport,
         directory=hello.directory,
         directory_address=None if replicated else hello.directory_address,
-        contact=Member(hello.name, hello.directory_address, True, 0),
+        contact=contact,
         key=signing_key(key),
         engines=engines(signing_key(key)),
         on_failures=on_failures,
@@ -359,6 +375,14 @@ def check_name(name: str) -> None:
         raise NameTaken(
             f"{name!r} cannot be a broker's name: in a fabric it means something else. Choose "
             "another."
+        )
+
+
+def check_gateway(gateway: bool | None, key: str, joins: bool, has_data: bool) -> None:
+    if gateway and (not joins or has_data or guest_of(key, joins, has_data)):
+        raise InvalidOption(
+            "A gateway dials a hub, speaks for the processes of its site, and has no copy of the "
+            "directory: start it with --join and the fabric's key, and without --data."
         )
 
 

@@ -27,6 +27,7 @@ from msgspec import structs
 from activebroker.core.errors import (
     AccessDenied,
     ActiveBrokerError,
+    Cause,
     DeadlineExceeded,
     ProtocolError,
     Unreachable,
@@ -41,7 +42,7 @@ from activebroker.core.timeouts import (
 from activebroker.fabric.broker.endpoints import check_listening
 from activebroker.fabric.broker.fabric_key import guest_of
 from activebroker.fabric.broker.quorum import Quorum
-from activebroker.fabric.broker.startup import KNOCKING, answering, check_name, serve
+from activebroker.fabric.broker.startup import KNOCKING, answering, check_gateway, check_name, serve
 from activebroker.protocol.requests import ClaimName
 from activebroker.protocol.specs import DataId, Member
 from activebroker.runtime import Runtime
@@ -89,6 +90,7 @@ class Keeper:
         self._warned_at = -math.inf
         self._may_be_invited = join is None and not listen.endswith("*")
         self._quorum: Quorum | None = None
+        check_gateway(options.get("gateway"), key, join is not None, data is not None)
         if data is not None:
             check_name(name)
             check_listening(listen, options.get("advertise"))
@@ -104,6 +106,11 @@ class Keeper:
                 raise
         elif join is None:
             self.node = self._serve(listen)
+        elif options.get("gateway"):
+            check_listening(listen, options.get("advertise"))
+            for each in join.split(","):
+                host_of(each.strip())
+            self.node = self._dial_out(join, replace=replace)
         else:
             check_name(name)
             probe(next(answering(join, key)), key, CONNECT_TIMEOUT)  # a wrong address fails sooner
@@ -133,6 +140,13 @@ class Keeper:
             transport.hello = structs.replace(transport.hello, orphaned=bool(node.orphaned))
         if self._quorum is not None:
             self._look_with_data(self._quorum, transport)
+        elif transport.hello is not None and (gateway := transport.hello.gateway) is not None:
+            if node.orphaned:  # in a site it founds no fabric, and invites nobody
+                log.warning("%s This broker joins anew.", node.orphaned)
+                node.stop()
+                self._listen = transport.bound  # where its devices look for it
+                self._options["gateway"] = gateway.name == node.name
+                self.node = self._dial_out(self._entrances(), again=True)
         elif self._may_be_invited and transport.invitation is not None:
             log.warning(
                 "The fabric that had a broker at this address continues. This one joins it."
@@ -186,6 +200,17 @@ class Keeper:
             return
         node.stop()
         self.node = quorum.enter(entrances, again=True)
+
+    def _dial_out(self, entrances: str, **how: Any) -> Runtime:
+        """Join from a site, however long the hub is away."""
+        while True:
+            try:
+                return self._serve(self._listen, join_address=entrances, **how)
+            except (Unreachable, DeadlineExceeded) as error:
+                if error.cause == Cause.CANNOT_LISTEN:
+                    raise
+                self._warn(f"This broker waits for its hub. {error}")
+                time.sleep(LOOK_UP)
 
     def _seeds(self) -> list[str]:
         return _each(f"{self._join},{self._others() if self._others else ''}")

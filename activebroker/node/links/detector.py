@@ -44,7 +44,7 @@ class FailureDetector:
         context = self._context
         for name, member in self._peers.members.items() if self._has_directory else ():
             address = member.address if member.is_broker and name != context.here else None
-            if address is not None and self._peers.is_quiet(name, context.now):
+            if address is not None and not member.site and self._peers.is_quiet(name, context.now):
                 context.effects.append(Knock(name, address))
 
     def expelled(self, frame: Frame) -> str | None:

@@ -22,6 +22,7 @@ class Peers:
         self.members: dict[str, Member] = {me.name: me}
         self.links: dict[str, Link] = {}
         self.traffic: dict[str, Traffic] = {}  # the transport counts it, for the status
+        self.through: dict[str, str] = {}  # by peer: the broker that has last taken frames for it
         self._gone: dict[tuple[str, int], None] = {}  # the last incarnations that were lost
         self._to_greet: dict[str, None] = {}  # peers that have hung up since the last tick
 
@@ -58,7 +59,14 @@ class Peers:
             return 0
         member = self.members.get(peer)
         dialled = member is not None and member.address is not None
-        return link.peer_incarnation or (link.addressed if dialled else 0)
+        return link.peer_incarnation or (link.addressed if dialled or self.through.get(peer) else 0)
+
+    def entrances(self) -> list[Member]:
+        """The other brokers through which this process could join."""
+        me, members = self.me, list(self.members.values())
+        if me.via:
+            return [each for each in members if each.gateway and each.zone == me.zone]
+        return [e for e in members if e.is_broker and not e.site and e.name != me.name]
 
     def is_known(self, frame: Frame) -> bool:
         """Whether the frame is from the process that we have a link with, and for this one, as
@@ -193,6 +201,7 @@ class Peers:
         if incarnation := self.reached(peer):
             self.see_off(peer, incarnation)
         self.links.pop(peer, None)
+        self.through.pop(peer, None)
 
     def see_off(self, peer: str, incarnation: int) -> None:
         """Never listen to a process again."""
@@ -217,6 +226,6 @@ class Peers:
             link.seal()
             if link.outgoing and (link.peer_incarnation or peer in self.members):
                 member = self.members.get(peer)
-                address = member.address if member is not None else None
+                address = member.address_for(self.me) if member is not None else None
                 transmits.append(Transmit(peer, address, link.take_outgoing(now)))
         return transmits

@@ -124,10 +124,12 @@ class ReplicatedNode(Node):
         def rank(each: Member) -> tuple[bool, bool, str]:
             return each.name not in self.known.voters, not each.replica, each.name
 
-        members = list(self.peers.members.values())
-        return [each for each in members if each.is_broker and rank(each) < rank(self._me)]
+        return [each for each in self.peers.entrances() if rank(each) < rank(self._me)]
 
-    def handle(self, input: Input, now: float) -> list[Effect]:
+    def _hub(self) -> Member:
+        return self._me if self.leads else self.known.leader
+
+    def _handle(self, input: Input, now: float) -> list[Effect]:
         self._now = now
         if type(input) is FrameArrived:
             is_data = input.head[:1] != MARK and input.source != REGISTRAR
@@ -136,7 +138,7 @@ class ReplicatedNode(Node):
         if not is_data:
             self._handle_control(input, now)
         else:  # the way of events, which has to cost next to nothing
-            effects = super().handle(input, now)
+            effects = super()._handle(input, now)
             for each in effects:
                 if type(each) is ForgetPeer or (type(each) is Transmit and each.peer == REGISTRAR):
                     self._take(effects)
@@ -145,7 +147,7 @@ class ReplicatedNode(Node):
                 return effects
         while self._inputs:
             try:
-                self._take(super().handle(self._inputs.popleft(), now))
+                self._take(super()._handle(self._inputs.popleft(), now))
             except ProtocolError as error:
                 log.error("node %r ignores a frame of the registrar: %s", self.name, error)
         if not self._beats and self.replica.registrar is not None and self.is_voter:
@@ -170,7 +172,7 @@ class ReplicatedNode(Node):
                 self._beat()
             case _:
                 self._notice(input)
-                self._take(super().handle(input, now))
+                self._take(super()._handle(input, now))
 
     # --- as a member --------------------------------------------------------------------------
 
@@ -209,7 +211,9 @@ class ReplicatedNode(Node):
         next one."""
         if self.silence <= QUIET:
             return [self.known.leader]
-        brokers = [each for each in self.peers.members.values() if each.is_broker]
+        if (gateway := self.forwarding.hops.gateway) is not None:
+            return list(dict.fromkeys([self.known.leader, gateway]))
+        brokers = [each for each in self.peers.members.values() if each.is_broker and not each.site]
         brokers.sort(key=lambda each: each.name not in self.known.voters)
         return list(dict.fromkeys([self.known.leader, *brokers[:ASKED]]))
 
@@ -296,7 +300,7 @@ class ReplicatedNode(Node):
 
     def _post(self, to: Member, body: Content, blocks: Mapping[str, bytes] = {}) -> None:
         # The address of a process that is gone is not dialled: its successor needs the name.
-        address = None if self.peers.was_lost(to) else to.address
+        address = None if self.peers.was_lost(to) else to.address_for(self._me)
         if to.name != self.name:
             letter = seal(self._me, to.incarnation, self.fabric, body, tuple(blocks))
             self._effects.append(Transmit(to.name, address, [(letter, tuple(blocks.values()))]))
@@ -317,7 +321,7 @@ class ReplicatedNode(Node):
 
     def _claimed(self, name: str) -> None:
         """A claim of a voter's name says that the voter is back, without its copy."""
-        if name in self.known.voters and name != self.name:
+        if name in self.known.voters and name != self.name and not self._me.site:
             held_out = self.name in self.known.voters and self.silence >= MAJORITY_TIMEOUT
             self.inherits |= self.is_voter or held_out or len(self.known.voters) == 1
             self._give_up(self._majority_at)

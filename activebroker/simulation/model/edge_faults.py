@@ -17,6 +17,7 @@ from activebroker.node import effects as fx
 from activebroker.node.dataplane.stage import effect_failure
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.inputs import Input
+from activebroker.protocol import parcel
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import decode
 from derivation.protocol import HandOver
@@ -70,6 +71,8 @@ def cost_of_nonsense(frame: tuple[bytes, Any]) -> Cost | None:
     """What nonsense for a frame's events costs; None where it has none."""
     head, buffers = frame
     if not buffers:
+        return None
+    if head[:1] == parcel.MARK:
         return None
     match decode(head).body:
         case Events() as body:

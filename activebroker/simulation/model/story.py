@@ -9,6 +9,7 @@ from activebroker.core import decoding
 from activebroker.events import Batch, load
 from activebroker.node.node import Node
 from activebroker.node.registrar.messages import MARK, FromRegistrar, Letter, ToRegistrar
+from activebroker.protocol import parcel
 from activebroker.protocol.flows import CreditReturned, Events, FlowEnded, FlowOpened, TypeAnnounced
 from activebroker.protocol.frame import decode
 from activebroker.protocol.messages import Answer, Call, Heard, PrepareMove, SwapFlows
@@ -40,6 +41,8 @@ class Flows:
         """What a frame says, and in which move; nothing for what is not worth a line."""
         if frame[0][:1] == MARK:
             return self._letter(frame[0])
+        if frame[0][:1] == parcel.MARK:
+            return "", None
         head = decode(frame[0])
         match head.body:
             case Heard() | TypeAnnounced() | CreditReturned():

@@ -1,0 +1,249 @@
+"""Carries frames through brokers, between processes that do not reach each other.
+
+It lies below the links, which stay end to end and send again what is lost on any leg. So a broker
+may drop a parcel at any time, and has no state that matters.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterator
+
+from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
+
+from activebroker.core.errors import ProtocolError
+from activebroker.core.limits import MAX_FRAME_BYTES
+from activebroker.core.names import member_of
+from activebroker.core.timeouts import LOST_AFTER
+from activebroker.node.effects import Effect, ForgetPeer, Transmit
+from activebroker.node.inputs import FrameArrived, Input, PeerHeard
+from activebroker.node.links.next_hops import Hop, NextHops
+from activebroker.node.links.peers import Peers
+from activebroker.node.links.trunk import Trunk
+from activebroker.node.registrar.messages import MARK as LETTER
+from activebroker.protocol.frame import Buffers
+from activebroker.protocol.parcel import (
+    MARK,
+    MOST_HOPS,
+    PIECE,
+    Parcel,
+    Ping,
+    Pong,
+    joined,
+    parts_in,
+    unwrap,
+    wrap,
+)
+from activebroker.protocol.specs import REGISTRAR, Member
+
+log = logging.getLogger(__name__)
+MOST_HELD = 256 << 20  # bytes of others' parcels that wait at a broker
+KEPT = 60.0  # seconds, for a trunk or an incomplete frame that makes no progress
+
+Handle = Callable[[Input, float], list[Effect]]
+
+
+class Forwarding:
+    """Until it `is_used`, a node gives it only parcels and ticks."""
+
+    def __init__(self, peers: Peers, hub: Callable[[], Member | None]) -> None:
+        self.is_used = bool(peers.me.site)
+        self.hops = NextHops(peers, hub)
+        self.trunks: dict[str, Trunk] = {}
+        self._peers, self._me = peers, peers.me
+        self._stirred: dict[str, None] = {}  # trunks that may have something to send
+        self._effects: list[Effect] = []
+        self._held = 0  # at most so many bytes of others wait
+        # By origin and hash. A frame that is sent again fills the gaps of its first copy.
+        self._pieces: dict[tuple[str, int], tuple[float, dict[int, bytes]]] = {}
+        self._gathered: dict[str, int] = {}  # their number, by origin
+        self._leaving: dict[str, float] = {}  # devices that may wait for a last answer, until when
+        self._warned_at = -math.inf
+
+    def members_changed(self) -> None:
+        me, members = self._me, self._peers.members.values()
+        others = (each for each in members if each.name not in (me.name, REGISTRAR))
+        if me.name != REGISTRAR and not self.is_used:  # the registrar's frames leave by the hub
+            self.is_used = any(each.site or not (each.address or me.address) for each in others)
+
+    def receive(self, frame: FrameArrived, now: float, handle: Handle) -> list[Effect]:
+        """Take any frame; `handle` gets those for this node. Raises ProtocolError."""
+        source = frame.source
+        if frame.head[:1] != MARK or self._me.name == REGISTRAR:
+            if not self._me.gateway:
+                self.hops.seen.pop(source, None)
+            return handle(frame, now)
+        self.is_used = True
+        match unwrap(frame.head):
+            case Ping(sent):
+                self._signal((source, None), Pong(sent))
+            case Pong(0) if source in self.hops.detours:
+                self.hops.reached(source, now)
+                self._signal((source, None), Pong(0))
+            case Pong(sent) if source in self.trunks:
+                self.trunks[source].answered(sent, now)
+                self._stirred[source] = None
+            case Parcel() as parcel:
+                _check(parcel, frame)
+                self.hops.learn(parcel, source, now)
+                if parcel.target != self._me.name:
+                    self._pass_on(parcel, frame.buffers, now)
+                elif parcel.origin != self._me.name:
+                    try:
+                        return handle(self._opened(parcel, frame.buffers, now), now)
+                    except ProtocolError as error:
+                        if not parcel.hops:  # else the connection is that of others, too
+                            raise
+                        self._warn(f"Dropped a frame of {parcel.origin!r}: {error}", now)
+        return []
+
+    def route(self, effects: list[Effect], now: float) -> list[Effect]:
+        """A node's effects, with parcels for the frames that cannot go directly."""
+        for effect in effects:
+            if type(effect) is Transmit:
+                self._send(effect, now)
+            elif type(effect) is ForgetPeer:
+                self._forget(effect.peer, now)
+            else:
+                self._effects.append(effect)
+        self._flush(now)
+        effects, self._effects = self._effects, []
+        return effects
+
+    def tick(self, directory: str, now: float) -> None:
+        for hop in self.hops.tick(directory, now):
+            self.is_used = True
+            self._signal(hop, Ping(0))
+        if not self.is_used:
+            return
+        self.trunks = {to: it for to, it in self.trunks.items() if now - it.moved_at < KEPT}
+        self._stirred.update((to, None) for to, trunk in self.trunks.items() if trunk.held)
+        for key in [key for key, (at, _) in self._pieces.items() if now - at > KEPT]:
+            self._release(key)
+        for peer in [peer for peer, until in self._leaving.items() if until <= now]:
+            del self._leaving[peer]
+            if peer not in self._peers.members:
+                self._effects.append(ForgetPeer(peer))
+
+    def _send(self, effect: Transmit, now: float) -> None:
+        me, peer = self._me, effect.peer
+        is_letter = any(head[:1] == LETTER for head, _ in effect.frames[:1])
+        hop = self.hops.to(peer, effect.address, is_letter)
+        if not is_letter and peer in self._peers.links:
+            self._peers.through[peer] = "" if hop[0] == peer else hop[0]
+        # Between a gateway and the hub, their own frames take turns with the others.
+        is_shared = hop[1] is not None if me.gateway else not me.via and self.hops.is_gateway(peer)
+        if hop[0] == peer and not is_shared:
+            self._effects.append(Transmit(*hop, effect.frames))
+            return
+        trunk = self._trunk(hop, now)
+        for head, buffers in effect.frames:
+            for each in _cut(Parcel(me.name, peer, head, is_letter), buffers):
+                trunk.put(*each)
+
+    def _pass_on(self, parcel: Parcel, buffers: Buffers, now: float) -> None:
+        me, members, hub = self._me, self._peers.members, self.hops.hub()
+        if not me.is_broker or hub is None or parcel.hops >= MOST_HOPS:
+            return
+        if member_of(parcel.origin) and parcel.origin not in members and parcel.target != hub.name:
+            return  # it has to join first
+        target = hub if parcel.target == hub.name else members.get(parcel.target)
+        if target is None and member_of(parcel.origin):
+            return
+        is_there = target is not None and not self._peers.was_lost(target)
+        hop = self.hops.to(parcel.target, target.address_for(me) if target and is_there else None)
+        onward = replace(parcel, hops=parcel.hops + 1)
+        # A view would keep all that came with it in memory.
+        self._held += self._trunk(hop, now).put(onward, [bytes(each) for each in buffers])
+        if self._held > MOST_HELD:
+            self._make_room(now)
+
+    def _make_room(self, now: float) -> None:
+        """Drop the longest backlogs, if there is too much."""
+        held = sorted(
+            (size, origin, to)
+            for to, trunk in self.trunks.items()
+            for origin, size in trunk.held.items()
+            if origin != self._me.name
+        )
+        self._held = sum(size for size, _, _ in held)
+        while self._held > MOST_HELD * 0.9:
+            size, origin, to = held.pop()
+            self.trunks[to].drop(origin)
+            self._held -= size
+            self._warn(f"{to!r} is too slow: {origin!r} has to send {size} bytes again.", now)
+
+    def _opened(self, parcel: Parcel, buffers: Buffers, now: float) -> Input:
+        origin = parcel.origin
+        if parcel.piece is None:
+            return FrameArrived(parcel.head, buffers, origin)
+        digest, number, count = parcel.piece
+        if (gathered := self._gathered.get(origin, 0)) * PIECE > MAX_FRAME_BYTES:
+            for key in [key for key in self._pieces if key[0] == origin]:
+                self._release(key)
+            raise ProtocolError(f"{origin!r} sent more pieces than a frame may have.")
+        _, pieces = self._pieces.get((origin, digest), (now, {}))
+        self._pieces[origin, digest] = now, pieces
+        self._gathered[origin] = gathered + (number not in pieces)
+        pieces[number] = b"".join(buffers)
+        if len(pieces) < count:
+            return PeerHeard(origin)
+        self._release((origin, digest))
+        head, *parts = parts_in(b"".join(pieces[each] for each in sorted(pieces)))
+        return FrameArrived(head, [memoryview(each) for each in parts], origin)
+
+    def _release(self, key: tuple[str, int]) -> None:
+        if left := self._gathered.pop(key[0]) - len(self._pieces.pop(key)[1]):
+            self._gathered[key[0]] = left
+
+    def _forget(self, peer: str, now: float) -> None:
+        if self.hops.seen.get(peer) == self._me.name:
+            self._leaving[peer] = now + LOST_AFTER
+        else:
+            self._flush(now)
+            self.trunks.pop(peer, None)
+            self._effects.append(ForgetPeer(peer))
+        self.hops.forget(peer)
+
+    def _trunk(self, hop: Hop, now: float) -> Trunk:
+        if (trunk := self.trunks.get(hop[0])) is None:
+            trunk = self.trunks[hop[0]] = Trunk(now)
+        trunk.address, self._stirred[hop[0]] = hop[1], None
+        return trunk
+
+    def _flush(self, now: float) -> None:
+        for to in self._stirred:
+            if (trunk := self.trunks.get(to)) is not None and (parcels := trunk.take(now)):
+                self._effects.append(Transmit(to, trunk.address, parcels))
+        self._stirred.clear()
+
+    def _signal(self, hop: Hop, signal: Ping | Pong) -> None:
+        self._effects.append(Transmit(*hop, [(wrap(signal), ())]))
+
+    def _warn(self, text: str, now: float) -> None:
+        if now - self._warned_at > LOST_AFTER:
+            self._warned_at = now
+            log.warning("%s", text)
+
+
+def _check(parcel: Parcel, frame: FrameArrived) -> None:
+    """Only a holder of the fabric's key may say that a frame is another's."""
+    if member_of(frame.source) if parcel.hops else parcel.origin != frame.source:
+        raise ProtocolError(f"{frame.source!r} sent a frame in the name of {parcel.origin!r}.")
+    if len(frame.buffers) > 1 or max(map(len, (parcel.head, *frame.buffers))) > PIECE:
+        raise ProtocolError(f"{frame.source!r} sent a parcel of more than {PIECE} bytes.")
+
+
+def _cut(parcel: Parcel, buffers: Buffers) -> Iterator[tuple[Parcel, Buffers]]:
+    size = len(parcel.head) + sum(memoryview(each).nbytes for each in buffers)
+    if len(buffers) <= 1 and size <= PIECE:
+        yield parcel, buffers
+        return
+    whole = memoryview(joined(parcel.head, buffers))
+    digest, starts = xxh3_64_intdigest(whole), range(0, len(whole), PIECE)
+    head = parcel.head if len(buffers) == 1 and len(parcel.head) <= PIECE // 4 else b""
+    for number, at in enumerate(starts):
+        piece = digest, number, len(starts)
+        yield replace(parcel, head=head, piece=piece), [whole[at : at + PIECE]]

@@ -1,0 +1,113 @@
+"""To which neighbour a node gives the frames for a peer.
+
+The hub is the broker at which the directory runs now. Every process has a connection to it, or to
+a gateway that has. So there is always a way: up to the hub, and down from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from activebroker.node.links.peers import Peers
+from activebroker.protocol.parcel import Parcel
+from activebroker.protocol.specs import REGISTRAR, Member
+
+DETOUR_AFTER = 2.0  # seconds without a first frame from a peer
+CHANGE_AFTER = 2.0  # seconds of a quiet directory, before the zone's next gateway is tried
+MOST_SEEN = 16_384
+
+Hop = tuple[str, str | None]  # a neighbour, and where to dial it
+
+
+class NextHops:
+    def __init__(self, peers: Peers, hub: Callable[[], Member | None]) -> None:
+        self.gateway: Member | None = None  # of a process that has joined through one
+        self.seen: dict[str, str] = {}  # the gateway through which each device was last heard
+        self.detours: dict[str, tuple[float, float]] = {}  # since when; the next direct attempt
+        self._direct: dict[str, float] = {}  # when a detour has ended
+        self._peers, self._me, self.hub = peers, peers.me, hub
+        self._served_at = 0.0
+
+    def to(self, peer: str, address: str | None, is_letter: bool = False) -> Hop:
+        """`address` is where this node may dial the peer. Its own letters look for the hub."""
+        me, member = self._me, self._peers.members.get(peer)
+        if self.gateway is not None:
+            if member is not None and member.via == me.via and self._reaches(member):
+                return peer, address
+            return self.gateway.name, self.gateway.address
+        via = "" if member is None else member.via
+        if member is None or via:
+            via = self.seen.get(peer, via)
+        hub = self.hub()
+        if me.gateway and via == me.name:
+            return peer, None  # devices dial
+        if hub is None or hub.name == me.name:
+            return (via, None) if self.is_gateway(via) else (peer, address)
+        if not via and (member is None or is_letter):
+            return peer, address
+        if member is not None and not (me.site or member.site) and self._reaches(member):
+            return peer, address
+        return hub.name, None if self._peers.was_lost(hub) else hub.address
+
+    def is_gateway(self, name: str) -> bool:
+        return (member := self._peers.members.get(name)) is not None and member.gateway
+
+    def learn(self, parcel: Parcel, source: str, now: float) -> None:
+        """Answers take the way by which a parcel has come."""
+        me, origin = self._me, parcel.origin
+        member = self._peers.members.get(origin)
+        self.seen.pop(origin, None)
+        if parcel.hops == 1 and not me.site and self.is_gateway(source):
+            self.seen[origin] = source
+        elif not parcel.hops and me.gateway and member is not None and member.via:
+            self.seen[origin] = me.name
+        if len(self.seen) > MOST_SEEN:
+            del self.seen[next(iter(self.seen))]
+        if parcel.hops and parcel.target == me.name:
+            self._detour(origin, now)
+
+    def reached(self, peer: str, now: float) -> None:
+        """A peer has answered directly."""
+        if self.detours.pop(peer, None):
+            self._direct[peer] = now
+
+    def forget(self, peer: str) -> None:
+        self.detours.pop(peer, None)
+        self._direct.pop(peer, None)
+        if self._me.gateway:  # the hub may have seen its successor
+            self.seen.pop(peer, None)
+
+    def tick(self, directory: str, now: float) -> Iterator[Hop]:
+        """Give up the ways on which nothing is heard. Yields the peers to try directly again."""
+        peers = self._peers
+        for peer, link in peers.links.items():
+            is_unheard = not link.peer_incarnation and now - link.heard_at > DETOUR_AFTER
+            if is_unheard and self._detour(peer, now):
+                link.greet()
+        for peer, (since, due) in self.detours.items():
+            if now >= due and peer in peers.members:
+                self.detours[peer] = since, now + max(now - since, DETOUR_AFTER)
+                yield peer, peers.members[peer].address
+        if self.gateway is None or not peers.is_quiet(directory, now):
+            self._served_at = now
+        elif now - self._served_at > CHANGE_AFTER and (gateways := peers.entrances()):
+            later = [each for each in gateways if each.name > self.gateway.name]
+            before, self._served_at = self.gateway, now
+            self.gateway = min(later or gateways, key=lambda each: each.name)
+            for peer in peers.links if self.gateway != before else ():
+                peers.greet_soon(peer)
+
+    def _reaches(self, member: Member) -> bool:
+        return bool(member.address or self._me.address) and member.name not in self.detours
+
+    def _detour(self, peer: str, now: float) -> bool:
+        """Go through a broker to a peer that should be reached directly. Whether that is new."""
+        me, member, hub = self._me, self._peers.members.get(peer), self.hub()
+        if member is None or hub is None or {peer, me.name} & {hub.name, REGISTRAR, me.site}:
+            return False
+        if member.site != me.site or not self._reaches(member):
+            return False
+        if peer in self._direct and now - self._direct[peer] < DETOUR_AFTER:
+            return False  # parcels were still on their way
+        self.detours[peer] = now, now
+        return True

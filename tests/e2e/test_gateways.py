@@ -1,0 +1,72 @@
+"""Sites behind gateways, with real sockets."""
+
+from __future__ import annotations
+
+import random
+from contextlib import ExitStack
+from itertools import islice
+
+import pytest
+
+import activebroker as ab
+from activebroker.core.errors import NameTaken
+from activebroker.fabric import serve
+
+ANY_PORT = "tcp://127.0.0.1:*"
+PATIENCE = 30.0
+
+
+class Sites(ExitStack):
+    def __init__(self):
+        super().__init__()
+        self.key, self.brokers = ab.generate_key(), {}
+
+    def address(self, name):
+        return self.brokers[name].transport.address
+
+    def broker(self, name, join=None, **options):
+        address = join and self.address(join)
+        node = self.brokers[name] = serve(name, ANY_PORT, self.key, join_address=address, **options)
+        self.callback(node.stop)
+        return node
+
+    def gateway(self, name, **options):
+        return self.broker(name, "hub", gateway=True, **options)
+
+    def program(self, name, at, key=None, **options):
+        fabric = ab.connect(self.address(at), key or self.key, name=name, **options)
+        return self.enter_context(fabric)
+
+
+@pytest.fixture
+def sites():
+    with Sites() as made:
+        yield made
+
+
+def passes(supplier, events, *contents):
+    for each in contents:
+        supplier.publish(each)
+    return tuple(each.content for each in islice(events, len(contents))) == contents
+
+
+@pytest.mark.parametrize("replicated", [True, False])
+def test_all_between_sites_takes_the_gateways_connections(sites, replicated):
+    hub = sites.broker("hub", replicated=replicated, compression=True)
+    oslo = sites.gateway("oslo", zone="north", compression=True)
+    sites.gateway("rome", compression=True)
+    pump, desk = sites.program("pump", "oslo"), sites.program("desk", "rome")
+    supplier = pump.channel("notes", ab.Json).supplier("pump")
+    copied = desk.channel("notes").map(lambda note: note, at="hub")
+    with copied.subscribe(timeout=PATIENCE) as events:
+        assert passes(supplier, events, {"text": random.Random(1).randbytes(200_000).hex()})
+        copied.move(to="supplier")
+        before = oslo.transport.traffic["hub"].sent_bytes
+        assert passes(supplier, events, {"text": "again " * 100_000}, {"text": "small"})
+        assert oslo.transport.traffic["hub"].sent_bytes - before < 60_000
+    assert hub.transport.traffic.keys() == {"oslo", "rome"}
+    assert oslo.transport.traffic.keys() == {"hub", "pump"}
+    assert (hub.member("pump").zone, hub.member("desk").zone) == ("north", "rome")
+    assert not hub.member("oslo").replica
+    with pytest.raises(NameTaken):
+        sites.program("pump", "rome")
