@@ -87,8 +87,7 @@ class NativeWindows:
         df = df.select(supplier, *(f.expr(f"{sql} AS {alias}") for sql, alias in inputs.items()))
         index = self._hops(grid._offset)
         if grid.overlap > 1:
-            first = self._hops(grid._offset + grid._size)
-            index = f"explode_outer(sequence({first} + 1, {index}))"
+            index = f"explode_outer(sequence({self._hops(grid._offset + grid._size)} + 1, {index}))"
         bounds = [self._bound(grid._offset + length) for length in (0, grid._size)]
         values = [*self._keys, *bounds, *self._values]
         overflows = " + ".join(["0", *(f"INT({each})" for each in self._overflows.values())])

@@ -47,10 +47,8 @@ def select(transform: ExactTransform, schema: pa.Schema, output: pa.Schema) -> S
         when = _Sql(schema, "spark").judge(case.when)
         values, raised = terms.record(case.output, list(output))
         true, unsure = true | when.true, any_of((unsure, when.unsure or FALSE, when.true & raised))
-        pairs = zip(values, columns, strict=False)
-        columns = [
-            a if a == b else call("IF", written(when.true), a, b) for a, b in pairs
-        ] or values
+        pairs = zip(values, columns or values, strict=True)
+        columns = [a if a == b else call("IF", written(when.true), a, b) for a, b in pairs]
     if unsure == TRUE or not columns:
         raise Unfaithful
     keep, others = (spark.text(written(rows)) for rows in (true & ~unsure, unsure))
