@@ -14,7 +14,7 @@ from activebroker.protocol.messages import (
     Greet,
     MembersChanged,
 )
-from activebroker.protocol.routing import ClientsChanged
+from activebroker.protocol.routing import ClientsChanged, PathsChanged
 
 Announcement = (
     MembersChanged
@@ -23,6 +23,7 @@ Announcement = (
     | ExpectFlow
     | Greet
     | ClientsChanged
+    | PathsChanged
     | OpenCopy
     | WriteCopy
 )
@@ -44,6 +45,8 @@ def take_announcement(node: Components, source: str, body: Announcement) -> None
             node.guard.permit(body)
         case ClientsChanged():
             node.routers.clients_changed(body)
+        case PathsChanged(channel, paths):
+            node.carrier.paths.route(channel, paths)
         case ExpectFlow(spec, recovers):
             node.inlets.expect(spec, recovers)
             node.peers.greet(spec.source, node.context.now)

@@ -18,6 +18,7 @@ from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
+from activebroker.node.multicast.carrier import Carrier
 from activebroker.node.orders import Orders
 from activebroker.node.routers import Routers
 from activebroker.protocol.specs import Member
@@ -40,6 +41,7 @@ class Components:
     moves: Moves
     orders: Orders
     departure: Departure
+    carrier: Carrier
     routers: Routers
     guard: Guard
     directory: Directory | None  # at the node that has it

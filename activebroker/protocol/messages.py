@@ -43,7 +43,13 @@ from activebroker.protocol.requests import (
     ChangeRequest,
     Question,
 )
-from activebroker.protocol.routing import ClientsChanged, RoutesChanged, ToRouter
+from activebroker.protocol.routing import (
+    ClientsChanged,
+    Multicast,
+    PathsChanged,
+    RoutesChanged,
+    ToRouter,
+)
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Checkpoint, Cut, FlowSpec, Member, Offset
 from activebroker.protocol.stage_spec import StageSpec
@@ -311,6 +317,8 @@ Body = (
     | ToCopy
     | FromCopy
     | ClientsChanged
+    | PathsChanged
+    | Multicast
     | ToRouter
     | RoutesChanged
     | Greet

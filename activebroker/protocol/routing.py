@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
+from activebroker.protocol.flows import Events
+from activebroker.protocol.specs import Count
 from derivation.protocol import Message
+
+MAX_COPIES, MAX_EXCERPTS = 64, 32
+
+Path = Annotated[tuple[str, ...], msgspec.Meta(max_length=1024)]  # of brokers
+# Batches in the cache of a link, by number; each with a bit for each row, or with none for all.
+Excerpts = Annotated[tuple[tuple[Count, bytes], ...], msgspec.Meta(max_length=MAX_EXCERPTS)]
 
 
 class ClientsChanged(Message, frozen=True):
@@ -38,3 +48,29 @@ class RoutesChanged(Message, frozen=True):
     policy: str
     channel: str
     routes: tuple[Route, ...]
+
+
+class PathsChanged(Message, frozen=True):
+    """Directory to a node: the paths of its flows below a routed channel, by their targets."""
+
+    channel: str
+    paths: dict[str, Path]
+
+
+class Copy(msgspec.Struct, frozen=True, array_like=True):
+    """A frame of the link from the origin of a `Multicast` to a target."""
+
+    target: str
+    incarnation: int
+    seq: Count
+    path: Path  # after the receiver
+    head: Events
+    excerpts: Excerpts  # its rows; on the last hop, the buffers have these instead
+
+
+class Multicast(Message, frozen=True):
+    """Frames that brokers pass on. Its buffers have the rows of the first that are not cached."""
+
+    origin: tuple[str, int]  # a process and its incarnation
+    number: Count  # under which these rows are cached; 0: none are
+    copies: Annotated[list[Copy], msgspec.Meta(min_length=1, max_length=MAX_COPIES)]

@@ -26,6 +26,7 @@ from activebroker.node.dataplane.flow.subscribers import Item, OutFlow
 from activebroker.node.dataplane.plane import Arrival, Plane, SharedArrival
 from activebroker.node.dataplane.stream_sender import Draft, StreamSender
 from activebroker.node.effects import CancelTimer, EndSupplier, RequiredLog, ResumeOutlet, SetTimer
+from activebroker.node.multicast.carrier import Carrier
 from activebroker.protocol.flows import (
     BEGUN,
     Acknowledged,
@@ -63,7 +64,8 @@ class Succession:
 class Outlets:
     """The sending ends of a node's flows."""
 
-    def __init__(self, plane: Plane) -> None:
+    def __init__(self, plane: Plane, carrier: Carrier | None = None) -> None:
+        self._carrier = carrier
         self._plane = plane
         self._context = plane.context
         self._leaving: dict[str, list[Shipment]] = {}  # by peer, in order
@@ -187,6 +189,8 @@ class Outlets:
             dict(known.passed) if known else {},
         )
         self._plane.tell(spec.target, opened)
+        if self._carrier is not None:
+            self._carrier.paths.opened(spec)
         if outlet is not None:
             outlet.open(spec, retains, self._only_looks(spec))
             if spec.target == self._context.here and spec.inlet in self._plane.stages:
@@ -380,13 +384,19 @@ class Outlets:
         while self._leaving:
             leaving, self._leaving = self._leaving, {}
             self.streams.projector.recent.clear()
+            carrier = self._carrier if self._carrier and self._carrier.paths.in_use else None
             for target, shipments in leaving.items():
                 for shipment in shipments:
                     for head, chunk in shipment.messages():
                         self._context.announce(target, chunk.batch.type)
                         is_whole = chunk.batch.type.projection is None
                         buffers = chunk.buffers if is_whole else shipment.cut_buffers(chunk)
-                        self._context.send(target, head, buffers)
+                        if not (
+                            carrier and carrier.send(shipment.root, target, head, chunk, buffers)
+                        ):
+                            self._context.send(target, head, buffers)
+            if carrier is not None:
+                carrier.flush()
 
     def _carry(self, flow: OutFlow, item: Item) -> None:
         spec = flow.spec

@@ -67,6 +67,9 @@ class Link:
     heard_at: float = 0.0
     hung_up: bool = False  # the connection has ended, and nothing has come since
     accused_at: float = -math.inf  # when the directory was told that nothing is heard
+    # The frames that brokers bring the peer, with their sizes; see `multicast/carrier.py`.
+    detoured: dict[int, int] = field(default_factory=dict)
+    missed_since: float = math.inf  # the peer asks for the first of these
 
     def __post_init__(self) -> None:
         self.heard_at = self._sent_at = self.now
@@ -96,6 +99,21 @@ class Link:
         if self.metered and isinstance(body, Events):
             self.sent_bytes += sum(map(len, buffers))
 
+    def next_number(self) -> int:
+        self.seal()
+        return self._sent + 1
+
+    def detour(self, body: Events, buffers: Buffers) -> None:
+        """Put a message in sequence that gets to the peer in another way."""
+        self.send(body, buffers)
+        self.outgoing.pop()
+        self.detoured[self._sent] = sum(map(len, buffers))
+
+    def end_detours(self) -> None:
+        """That way has failed: send those messages here."""
+        detoured, self.detoured, self.missed_since = self.detoured, {}, math.inf
+        self.outgoing += [(head, parts) for n, head, parts, _ in self._unacked if n in detoured]
+
     def heard(self, now: float) -> None:
         """Something has come from the peer."""
         self.heard_at, self.hung_up = now, False
@@ -104,8 +122,12 @@ class Link:
         """Take a frame of the peer's current incarnation; return the messages next in order."""
         self.heard(now)
         while self._unacked and self._unacked[0][0] <= frame.ack:
-            self._unacked.popleft()
+            number = self._unacked.popleft()[0]
+            if self.detoured and self.detoured.pop(number, None) is not None:
+                self.missed_since = math.inf
         if frame.missing:
+            if frame.missing[0][0] in self.detoured:
+                self.missed_since = min(self.missed_since, now)
             self._send_again(frame.missing)
         self._announced = max(self._announced, frame.seq)
         ready: list[tuple[Body, Buffers]] = []
@@ -180,7 +202,9 @@ class Link:
         for first, last in gaps:
             begin, end = max(first, begin), last + 1
             again = islice(self._unacked, begin - oldest, max(end, begin) - oldest)
-            self.outgoing += [(head, parts) for _, head, parts, _ in again]
+            self.outgoing += [
+                (head, parts) for n, head, parts, _ in again if n not in self.detoured
+            ]
             begin = max(end, begin)
 
     def _ask_again(self, now: float) -> None:

@@ -47,6 +47,7 @@ class Shipment(Struct):
     stream: StreamHead | None = None
     to: list[To] = []  # of that stream
     shares: list[Share] = []
+    root: str = ""  # see `FlowSpec`
 
     def takes(self, batch: object, outlet: int) -> bool:
         """Whether one more flow can join. Parts from other outlets may have rows beyond `whole`."""

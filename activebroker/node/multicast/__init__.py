@@ -1,0 +1,1 @@
+"""Sends events once along the part of their way that several processes have in common."""

@@ -1,0 +1,99 @@
+"""The brokers by which a node sends the events of its flows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+
+from activebroker.core.names import member_of
+from activebroker.node.links.peers import Peers
+from activebroker.protocol.routing import Path
+from activebroker.protocol.specs import FlowSpec, Member
+
+MAX_ROOTS = 4096  # channels whose targets are remembered
+
+
+class Paths:
+    """All flows below one root channel count together, since they may carry the same rows."""
+
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self.routed: dict[str, Mapping[str, Path]] = {}  # by root and target, as its policy has it
+        self._targets: dict[str, dict[str, None]] = {}  # by root: those in other zones
+        self._paths: dict[str, dict[str, Path]] = {}
+        self._members = peers.members  # for which these hold
+        self.in_use = False
+
+    def opened(self, spec: FlowSpec) -> None:
+        me, target = self._peers.me, self._peers.members.get(spec.target)
+        if target is None or target.zone == me.zone or member_of(me.name):
+            return
+        # A supplier's own subscriptions follow their policy: they have relays, or are direct.
+        is_direct = spec.supplier is not None and spec.subscriber == f"inlet {spec.inlet}"
+        if is_direct and not self._gateways(target):
+            return
+        self._targets[spec.root] = self._targets.pop(spec.root, {}) | {spec.target: None}
+        self._changed(spec.root)
+        if len(self._targets) > MAX_ROOTS:
+            del self._targets[oldest := next(iter(self._targets))]
+            self._changed(oldest)
+
+    def route(self, root: str, paths: Mapping[str, Path]) -> None:
+        self.routed[root] = paths
+        if not paths:
+            del self.routed[root]
+        self._changed(root)
+
+    def of(self, root: str, target: str) -> Path:
+        """Empty if no other process shares a part of the way."""
+        if root not in self._targets and root not in self.routed:
+            return ()
+        if self._members is not self._peers.members:
+            self._members, self._paths = self._peers.members, {}
+        if root not in self._paths:
+            self._paths[root] = self._tree(root)
+        return self._paths[root].get(target, ())
+
+    def entry(self, zone: str) -> str | None:
+        """The broker at which events enter a zone."""
+        brokers = (e for e in self._peers.members.values() if e.zone == zone and carries(e))
+        return next((broker.name for broker in brokers), None)
+
+    def _changed(self, root: str) -> None:
+        self._paths.pop(root, None)
+        self.in_use = bool(self._targets or self.routed)
+
+    def _tree(self, root: str) -> dict[str, Path]:
+        """The ways to all targets, with only the brokers at which they part."""
+        members, routed, far = self._members, self.routed.get(root, {}), self._targets.get(root, {})
+        for gone in far.keys() - members.keys():
+            del far[gone]
+        targets = (members[name] for name in (*far, *routed) if name in members)
+        ways = {each.name: self._way(each, routed.get(each.name, ())) for each in targets}
+        load = Counter(way[: n + 1] for way in ways.values() for n in range(len(way)))
+        return {
+            target: tuple(
+                broker
+                for n, broker in enumerate(way, 1)
+                if load[way[:n]] > (load[way[: n + 1]] if n < len(way) else 1)
+            )
+            for target, way in ways.items()
+        }
+
+    def _way(self, target: Member, routed: Path) -> Path:
+        """Into the target's zone, and there along the path of the policy."""
+        me, members = self._peers.me, self._members
+        way = [*self._gateways(target), self.entry(target.zone)] if target.zone != me.zone else []
+        if target.address is not None and target.name not in way:
+            way += [
+                name for name in routed if name in members and members[name].zone == target.zone
+            ]
+        return tuple({n: None for n in way if n and n != me.name and carries(members.get(n))})
+
+    def _gateways(self, target: Member) -> Path:
+        return ()
+
+
+def carries(member: Member | None) -> bool:
+    """Whether a process is trusted with the events of others."""
+    return member is not None and member.is_broker and not member.is_guest

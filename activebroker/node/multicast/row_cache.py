@@ -1,0 +1,101 @@
+"""The rows that have crossed a link lately. Both ends keep them, so that they need not cross again.
+
+Rows are found by their sequence numbers, and then compared byte by byte. So it does not matter
+which outlet sends them, when, or in which batches.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import islice
+
+import numpy as np
+
+from activebroker.core.errors import ProtocolError
+from activebroker.events import Batch, dump
+from activebroker.events.slices import merged
+from activebroker.events.small_batch import Ints
+from activebroker.protocol.frame import Buffers
+from activebroker.protocol.routing import MAX_EXCERPTS, Excerpts
+
+MAX_BYTES, MAX_BATCHES = 8 << 20, 512
+
+
+class Rows:
+    """A batch with its buffers."""
+
+    def __init__(self, batch: Batch, buffers: Buffers | None = None) -> None:
+        self.batch, self.buffers = batch, buffers or dump(batch)
+        self.kind, self.seqs = (batch.supplier, batch.type.fingerprint), batch.seqs
+        self.first, self.last = (int(self.seqs[0]), int(self.seqs[-1])) if len(batch) else (0, -1)
+
+    @cached_property
+    def is_ordered(self) -> bool:
+        """Not if a filter has made several events of one, or has reordered them."""
+        return bool((self.seqs[1:] > self.seqs[:-1]).all())
+
+    def equals(self, other: Rows) -> bool:
+        mine, its = self.buffers[0], other.buffers[0]
+        return mine is its or (len(mine) == len(its) and bytes(mine) == bytes(its))
+
+    def bytes_of(self, rows: Ints) -> bytes:
+        return bytes(dump(self.batch.copy_of(rows))[0])
+
+
+@dataclass(slots=True)
+class RowCache:
+    """Both ends `add` the same batches in the same order, and so drop the same ones."""
+
+    batches: dict[int, Rows] = field(default_factory=dict)  # by number
+    nbytes: int = 0
+    used_at: float = 0.0
+
+    def add(self, number: int, rows: Rows) -> None:
+        self.batches[number] = rows
+        self.nbytes += rows.batch.nbytes
+
+    def trim(self) -> None:
+        """Called after each copy, whose excerpts may be of the oldest batch."""
+        batches = self.batches
+        while len(batches) > MAX_BATCHES or (self.nbytes > MAX_BYTES and len(batches) > 1):
+            self.nbytes -= batches.pop(next(iter(batches))).batch.nbytes
+
+    def find(self, rows: Rows) -> tuple[Excerpts, Rows | None]:
+        """The excerpts of cached batches that are among these rows, and the other rows."""
+        low, high = min(rows.first, rows.last), max(rows.first, rows.last)
+        near = (
+            (number, known)
+            for number, known in reversed(self.batches.items())
+            if known.last >= low and known.first <= high and known.kind == rows.kind
+        )
+        excerpts, missing = [], np.ones(len(rows.seqs), np.bool_)
+        for number, known in islice(near, MAX_EXCERPTS - 1):
+            if known.equals(rows):
+                return ((number, b""),), None
+            if not (rows.is_ordered and known.is_ordered):
+                continue
+            places = np.searchsorted(rows.seqs, known.seqs).clip(max=len(missing) - 1)
+            common = (rows.seqs[places] == known.seqs) & missing[places]
+            its, mine = np.flatnonzero(common), places[common]
+            if len(its) and known.bytes_of(its) == rows.bytes_of(mine):
+                excerpts.append((number, b"" if common.all() else np.packbits(common).tobytes()))
+                missing[mine] = False
+                if not missing.any():
+                    return tuple(excerpts), None
+        return tuple(excerpts), Rows(rows.batch.take(np.flatnonzero(missing))) if excerpts else rows
+
+    def assemble(self, excerpts: Excerpts) -> Rows | None:
+        """The rows of excerpts, in order. None if a batch is not here; raises ProtocolError."""
+        parts = []
+        for number, bitmap in excerpts:
+            if (known := self.batches.get(number)) is None:
+                return None
+            if len(excerpts) == 1 and not bitmap:
+                return known
+            count = len(known.seqs)
+            if len(bitmap) not in (0, (count + 7) // 8):
+                raise ProtocolError(f"{len(bitmap)} bytes are no selection from {count} events.")
+            bits = np.unpackbits(np.frombuffer(bitmap, np.uint8))[:count]
+            parts.append(known.batch.take(np.flatnonzero(bits)) if bitmap else known.batch)
+        return Rows(merged(parts, np.argsort(np.concatenate([part.seqs for part in parts]))))
