@@ -53,7 +53,11 @@ def counters(
             sum(plane.blocks.here.values()), plane.blocks.sent, plane.blocks.received
         ),
         links={
-            peer: LinkStatus(link.unacknowledged, replace(peers.traffic.get(peer, Traffic())))
+            peer: LinkStatus(
+                link.unacknowledged,
+                replace(peers.traffic.get(peer, Traffic())),
+                peers.through.get(peer, ""),
+            )
             for peer, link in peers.links.items()
         },
     )

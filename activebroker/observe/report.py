@@ -33,7 +33,8 @@ Rates = dict[str, float]  # the counter's name → how much it grows in a second
 class Node(msgspec.Struct, frozen=True):
     """A member of the fabric. `address` is None where others cannot dial it.
 
-    `cpu_seconds`: used by its filters so far.
+    `cpu_seconds`: used by its filters so far. `site`: its gateway. `through`: by peer that it
+    does not reach directly, the broker that it sends to.
     """
 
     name: str
@@ -44,6 +45,8 @@ class Node(msgspec.Struct, frozen=True):
     unacknowledged: int
     cpu_seconds: float
     per_second: Rates | None = None
+    site: str = ""
+    through: dict[str, str] = {}
 
 
 class Channel(msgspec.Struct, frozen=True):
@@ -306,6 +309,8 @@ def _node(member: MemberStatus, counters: NodeStatus) -> Node:
         name=member.name,
         address=member.address,
         broker=member.broker,
+        site=member.site,
+        through={peer: link.through for peer, link in counters.links.items() if link.through},
         flows=len(counters.flows),
         stages=len(counters.stages),
         unacknowledged=sum(link.unacknowledged for link in counters.links.values()),

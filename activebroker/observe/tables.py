@@ -83,10 +83,12 @@ def _nodes(nodes: list[Node], registrars: list[str]) -> Table:
                 node.name,
                 "broker, directory"
                 if node.name in registrars
+                else "broker, gateway"
+                if node.site == node.name
                 else "broker"
                 if node.broker
                 else "process",
-                node.address or "dials out only",
+                _way(node),
                 _count(node.flows),
                 _count(node.stages),
                 _share(node.per_second),
@@ -95,6 +97,11 @@ def _nodes(nodes: list[Node], registrars: list[str]) -> Table:
             for node in nodes
         ),
     )
+
+
+def _way(node: Node) -> str:
+    through = ", ".join(sorted(set(node.through.values()) or {node.site} - {node.name}))
+    return (node.address or "dials out only") + (through and f", through {through}")
 
 
 def _place(channel: Channel) -> str:

@@ -87,6 +87,7 @@ class Traffic(msgspec.Struct):
 class LinkStatus(msgspec.Struct, frozen=True):
     unacknowledged: int
     traffic: Traffic = msgspec.field(default_factory=Traffic)
+    through: str = ""  # the first broker that forwards its frames
 
 
 class BlockStatus(msgspec.Struct, frozen=True):
@@ -144,6 +145,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     address: str | None
     broker: bool
     zone: str = ""
+    site: str = ""  # the gateway through which it has joined; a gateway's own name
 
 
 class ClientStatus(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import reduce
 
-from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
+from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
 from activebroker.core.timeouts import ORDER_TIMEOUT, PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change, in_groups
 from activebroker.directory.engine.context import Context
@@ -65,23 +65,12 @@ class Wiring:
                 source = self.graph.relay_at(flow.outlet) or flow.channel
                 self._context.tell(flow.inlet.node, ExpectFlow(flow.spec(), source.recovers))
 
-    def check(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """Raise Unreachable if neither node of a pair can be dialled."""
-        for one, other in pairs:
-            both = [self.members[each] for each in (one, other) if each in self.members]
-            if one != other and len(both) == 2 and not any(each.address for each in both):
-                raise Unreachable(
-                    f"{one!r} and {other!r} dial out only, so that neither reaches the other. "
-                    "Connect one of them without listen=False, or put a filter at a broker between."
-                )
-
     # --- flows --------------------------------------------------------------------------------
 
     def connect(self, channel: Channel, inlets: Collection[Inlet] | None = None) -> Change[None]:
         """Give every inlet of a channel, or each of these, a flow from every outlet."""
         inlets = channel.inlets.values() if inlets is None else inlets
         missing = list(self.graph.missing(channel, inlets))
-        self.check((outlet.node, inlet.node) for outlet, inlet in missing)
         if isinstance(channel, Derived) and not channel.outlets:  # all that will come is for these
             for inlet in inlets:
                 channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))

@@ -24,7 +24,7 @@ from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.model.channels import Derived
-from activebroker.directory.model.names import brokers
+from activebroker.directory.model.names import central_brokers
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
@@ -134,8 +134,8 @@ class Membership:
         if (bearer := self._bears(name)) is None or name == self._me:
             then()
             return
-        if name not in self._members:
-            patience = SOON  # it waits to join, and may be out of reach until its next heartbeat
+        if name not in self._members or bearer.site:
+            patience = SOON  # it is far away, or may be out of reach until its next heartbeat
 
         def answered(result: Any, error: ActiveBrokerError | None) -> None:
             if error is not None and self._bears(name) is bearer:
@@ -257,7 +257,7 @@ class Membership:
         beside the directory's, it may come back, and has as long for that as a silent one."""
         if (member := self._members.get(node)) is None:
             return
-        others = (name for name in brokers(self._members) if name != node)
+        others = (name for name in central_brokers(self._members) if name != node)
         if not member.is_broker or not all(map(self._context.is_vital, others)):
             self._outside.expel(node)
 
@@ -297,7 +297,8 @@ class Membership:
         one, other = self._members.get(accuser), self._members.get(accused)
         if one is None or other is None or other.incarnation != accusation.incarnation:
             return
-        if other.address is None and not accusation.heard and not member_of(accuser):
+        had_to_dial = not (accusation.heard or one.site or other.site)
+        if other.address is None and had_to_dial and not member_of(accuser):
             self._outside.expel(accused)
             return
 
@@ -308,7 +309,7 @@ class Membership:
                 self._outside.expel(accused)
                 return
             is_unknown = accuser not in result.links and not member_of(accused)
-            if one.address is None and not accusation.heard and is_unknown:
+            if one.address is None and had_to_dial and is_unknown:
                 self._outside.expel(accuser)
                 return
             now = self._context.now
@@ -329,6 +330,8 @@ class Membership:
             return accuser if member_of(accuser) else accused
         if self._context.is_vital(accuser) != self._context.is_vital(accused):
             return accuser if self._context.is_vital(accused) else accused
+        if far := [name for name in (accused, accuser) if self._members[name].site]:
+            return min(far, key=lambda name: self._members[name].gateway)  # a site needs that
         if self._members[accuser].is_broker and not self._members[accused].is_broker:
             return accuser
         return accused

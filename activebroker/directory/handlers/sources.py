@@ -25,7 +25,7 @@ from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.supplier_notices import announce, upstream
 from activebroker.directory.model.channels import Root
 from activebroker.directory.model.dead_letter_ledger import Ledger
-from activebroker.directory.model.names import broker_named, brokers, channel_named
+from activebroker.directory.model.names import broker_named, central_brokers, channel_named
 from activebroker.directory.model.redeployment import beside_connector, connector_stays
 from activebroker.directory.persistence.format import CURSOR, SOURCE, StoredSource
 from activebroker.filters.event_time import placeholders
@@ -254,7 +254,7 @@ class Sources:
             return asked
         if self._context.now + 1e-6 < self._early_until:
             return None
-        load = dict.fromkeys(brokers(self._members), 0)
+        load = dict.fromkeys(central_brokers(self._members), 0)
         for each in self.all.values():
             if each.run is not None and each.run.member.name in load:
                 load[each.run.member.name] += 1

@@ -8,7 +8,7 @@ from activebroker.core.errors import AccessDenied, Cause, Closed, NameTaken, Unk
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.graph import Graph
-from activebroker.directory.model.names import brokers, source_named
+from activebroker.directory.model.names import central_brokers, source_named
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.directory.model.redeployment import name_of_twin
 from activebroker.directory.model.roles import Keeper, Log
@@ -82,7 +82,7 @@ def with_defaults(context: Context, body: Derive, right: str) -> Derive:
     source = source_named(graph, body.channel)
     logs = [e for e in (source, *graph.children(source)) if isinstance(e, Log) and not e.closed]
     known = graph.channels.get(body.name or name_of_twin(graph, body, right) or "")
-    at = logs[0].home if logs else next(iter(brokers(context.members)), CONSUMER)
+    at = logs[0].home if logs else next(iter(central_brokers(context.members)), CONSUMER)
     replays = bool(logs)
     if isinstance(known, Derived) and not known.closed:  # logs and brokers may have come since
         at, replays = known.placement.asked, known.definition.replay is not None

@@ -196,6 +196,11 @@ def brokers(members: dict[str, Member]) -> list[str]:
     return [each.name for each in members.values() if each.is_broker]
 
 
+def central_brokers(members: dict[str, Member]) -> list[str]:
+    """Those for work that nobody has placed: outside the sites, if there are any."""
+    return [name for name in brokers(members) if not members[name].site] or brokers(members)
+
+
 def open_names(graph: Graph) -> list[str]:
     """The names of the channels that are not closed."""
     return [each.name for each in graph.channels.values() if not each.closed]

@@ -168,7 +168,6 @@ class SupplierPlacement:
         channel.placement.at, channel.recovery.start = at, NoCheckpoint.FRESH
         try:
             yield from self._wiring.deploy(channel, [node], "python")
-            self._wiring.check(self._graph.through(channel))
         except ActiveBrokerError:
             channel.placement.at = SUPPLIER
             yield from self._wiring.remove_stages(channel)

@@ -268,10 +268,8 @@ class Moves:
         return list({outlet.node: None for outlet in feeds})
 
     def move_to(self, channel: Derived, nodes: list[str], engine: str, body: Move) -> Change[None]:
-        """Move a filter to the nodes of a place. Raises MoveFailed, or Unreachable if the filter's
-        suppliers or consumers cannot reach them."""
+        """Move a filter to the nodes of a place. Raises MoveFailed."""
         planned = plan_move(self._graph, self._me, channel, nodes, engine, body)
-        self._wiring.check(planned.pairs())
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
 
@@ -292,7 +290,6 @@ class Moves:
         flows = self._served(source)
         moved = [f for f in flows if body.consumers is None or f.inlet.node in body.consumers]
         planned = plan_offload(self._graph, self._me, root, own, moved, node, body)
-        self._wiring.check(planned.pairs())
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
 

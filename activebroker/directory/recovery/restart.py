@@ -97,7 +97,8 @@ class Restart:
         """The nodes where a filter can continue, the best first.
 
         That is the broker where it was to be; the other brokers, the least loaded first and the
-        directory's last; the process that derived it; and its consumers.
+        directory's last; the process that derived it; and its consumers. The brokers of sites come
+        after all these.
 
         It goes to none of `avoid`. If its host `died`, perhaps by the filter, it does not go to the
         directory's node, unless that has derived it. A `suspect` goes only to other brokers.
@@ -116,6 +117,7 @@ class Restart:
             own = {stage.node for each in made.whole.branches for stage in each.stages.values()}
             brokers.sort(key=lambda at: (at != made.at, at not in own, load[at]))
         consumers = [inlet.node for inlet in made.wanting]
+        beside: list[str] = []
         match made:
             case Derived():
                 beside = [
@@ -132,6 +134,8 @@ class Restart:
         if died:
             last = [made.owner] if is_vital(made.owner) else []
             found = [name for name in found if not is_vital(name)] + last
+        near = made.at, made.owner, *consumers, *beside
+        found.sort(key=lambda name: bool(self._members[name].site) and name not in near)
         if suspect:
             found = [name for name in found if self.is_spare(name)]
         self._load.update(found[:1])  # a guess until the next count: thousands may restart

@@ -76,7 +76,7 @@ def report(
     nodes: dict[str, NodeStatus] = {}
     status = Status(
         [
-            MemberStatus(each.name, each.address, each.is_broker, each.zone)
+            MemberStatus(each.name, each.address, each.is_broker, each.zone, each.site)
             for each in members.values()
         ],
         channels,
@@ -108,7 +108,7 @@ def view_of(context: Context, invited: Invited) -> Status:
     """The status for an invited member: the brokers, its processes, its filters, and the names of
     the channels that it has a role on. It has no counters, which tell of rows that others get."""
     members = [
-        MemberStatus(each.name, each.address, each.is_broker, each.zone)
+        MemberStatus(each.name, each.address, each.is_broker, each.zone, each.site)
         for each in context.members.values()
         if each.is_broker or each.is_guest or member_of(each.name) == invited.name
     ]
