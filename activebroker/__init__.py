@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from activebroker.filters.transforms.map import FlatMap, Map
     from activebroker.runtime import Gap
     from activebroker.spark import SparkPlace
+    from activebroker.spool.options import Spool
     from activebroker.transport import generate_key
     from activebroker.workers.policy import Policy
     from derivation.balance import Balance
@@ -83,6 +84,7 @@ __all__ = [
     "SinkHandle",
     "SourceHandle",
     "SparkPlace",
+    "Spool",
     "StateDict",
     "Subscribers",
     "Subscription",
@@ -124,6 +126,7 @@ _MODULES = {
     "activebroker.filters.tables.table": "Table",
     "activebroker.runtime": "Gap",
     "activebroker.spark": "SparkPlace",
+    "activebroker.spool.options": "Spool",
     "activebroker.transport": "generate_key",
     "activebroker.workers.policy": "Policy",
     "derivation.balance": "Balance",

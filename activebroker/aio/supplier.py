@@ -41,6 +41,16 @@ class Supplier(CloseableWrapper[blocking.Supplier[T_contra]]):
         """How many events were published."""
         return self.sync.published
 
+    @property
+    def backlog(self) -> int:
+        """How many events in its spool are not acknowledged; 0 without a spool."""
+        return self.sync.backlog
+
+    @property
+    def dropped(self) -> int:
+        """How many events its spool has dropped before they were acknowledged."""
+        return self.sync.dropped
+
     async def close(self, *, keep: bool | None = None) -> None:
         """End the stream, or leave it open with `keep`. See activebroker.Supplier.close."""
         await self._closed_by(lambda: self.sync.close(keep=keep))

@@ -20,6 +20,8 @@ from activebroker.fabric.requests.derivation import Wanted
 from activebroker.fabric.requests.publish_once import NumberedBatch
 from activebroker.fabric.requests.since import Since, fields_of, place, wanted
 from activebroker.fabric.session.membership import Membership
+from activebroker.fabric.session.spooled_membership import SpooledMembership
+from activebroker.fabric.spooled_supplier import SpooledSupplier
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier, check_keep
 from activebroker.io import Sink, Source
@@ -39,6 +41,7 @@ class Endpoints(Generic[T]):
 
     name: str
     type: EventType
+    parent: str | None
     order: Ordering
     _membership: Membership
 
@@ -58,6 +61,10 @@ class Endpoints(Generic[T]):
         check_keep(keep)
         if keep and not name:
             raise InvalidOption("A supplier that is kept needs a name: supplier(name, keep=True).")
+        if isinstance(membership := self._membership, SpooledMembership) and self.parent is None:
+            spooled = membership.open_lane(self.name, name, self.type, offer="")
+            spooled.keep = keep
+            return SpooledSupplier(membership, self.name, spooled.supplier, spooled)
         buffer = PublishBuffer(self.name, name or self._membership.new_name(), self.type)
         buffer.keep = keep
         return self._supply(buffer)

@@ -35,8 +35,8 @@ from activebroker.fabric.loaded_table import TableLoader
 from activebroker.fabric.notebook import fabric_html
 from activebroker.fabric.requests import invitations
 from activebroker.fabric.requests.since import Since
-from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
+from activebroker.fabric.session.spooled_membership import membership_of
 from activebroker.fabric.shutdown import Closeable
 from activebroker.fabric.stream_join import derive_from
 from activebroker.fabric.type_hints import Record
@@ -46,6 +46,7 @@ from activebroker.protocol.requests import OpenChannel, TellStory
 from activebroker.protocol.specs import CAUSAL, DIRECT, Ordering
 from activebroker.routing.policies import AUTO, check_policy
 from activebroker.spark import SparkPlace
+from activebroker.spool.options import Spool
 from activebroker.workers import policy as grants
 from derivation.balance import Balance, Policy
 
@@ -86,9 +87,8 @@ class Fabric(TableLoader, Closeable, Bound):
         http: Http | str | None = None,
     ) -> None:
         options = options_of(http)
-        self._membership = Membership(
-            host or EmbeddedHost(brokers, routing, data), lease, reconnect
-        )
+        host = host or EmbeddedHost(brokers, routing, data)
+        self._membership = membership_of(host, lease, reconnect)
         self._policies: list[Closeable] = []  # threads that change the fabric by themselves
         self._url: str | None = None
         atexit.register(self.close)
@@ -441,6 +441,7 @@ def connect(
     limits: grants.Policy | str | PathLike[str] | None = None,
     http: Http | str | None = None,
     compression: bool | None = None,
+    spool: Spool | str | PathLike[str] | None = None,
 ) -> Fabric:
     """Join a running fabric.
 
@@ -469,6 +470,9 @@ def connect(
     the brokers have data directories. Without
     `reconnect` they raise Unreachable.
 
+    With a `spool`, a folder or a `Spool`, suppliers write to disk and send from there, and this
+    call returns after 2 seconds if no broker answers. See docs/guide/devices.md.
+
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption; ProtocolError if the fabric runs a
     release with another protocol.
     """
@@ -481,5 +485,6 @@ def connect(
         zone=zone,
         limits=limits,
         compression=compression,
+        spool=spool,
     )
     return Fabric(host=host, lease=lease, reconnect=reconnect, http=http)

@@ -44,8 +44,18 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
 
     @property
     def published(self) -> int:
-        """How many events were published."""
+        """How many events were published; with a spool, in all runs."""
         return self._buffer.published
+
+    @property
+    def backlog(self) -> int:
+        """How many events in its spool are not acknowledged; 0 without a spool."""
+        return 0
+
+    @property
+    def dropped(self) -> int:
+        """How many events its spool has dropped before they were acknowledged."""
+        return 0
 
     def publish(self, content: T_contra, timeout: float = PUBLISH_TIMEOUT) -> None:
         """Publish one event.
@@ -140,7 +150,7 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
         self._membership.derive_elsewhere(body)
 
     def flush(self, timeout: float = PUBLISH_TIMEOUT, *, acknowledged: bool = False) -> None:
-        """Wait until the published events are sent.
+        """Wait until the published events are sent; with a spool, until they are on its disk.
 
         With `acknowledged`, wait until no process failure can lose them: they are on disk in the
         channel's logs, and filters at brokers have a later checkpoint. With a data directory they

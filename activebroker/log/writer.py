@@ -313,16 +313,30 @@ class Log:
     def _is_old(self, time: int) -> bool:
         return self._keep_ns is not None and time <= self._clock() - self._keep_ns
 
-    def _drop(self) -> None:
+    def _oldest(self) -> tuple[int, int | None]:
+        """For a spool, like the next: see `SpoolLog`."""
+        if self._first.number == self._tail.header.number:
+            return self.committed, None
+        following = read_header(self.path, self._first.number + 1)
+        return following.position, following.created
+
+    def _drop_before(self, position: int) -> None:
+        with self._or_broken("shortened"):
+            self._drop(position)
+            if self.first < self.next <= position:
+                self._check_usable()
+                self._begin_segment()
+                self._drop(position)
+
+    def _drop(self, before: int = -1) -> None:
         """Each segment is gone from the disk before the next one goes: so none is ever missing
         between others, unless it was lost."""
         end = self._tail.header.bytes_before + self._tail.committed
         while self._first.number < self._tail.header.number:
             following = read_header(self.path, self._first.number + 1)
             kept = end - following.bytes_before
-            if not self._is_old(following.created) and (
-                self._keep_bytes is None or kept < self._keep_bytes
-            ):
+            is_over = following.position <= before or self._is_old(following.created)
+            if not is_over and (self._keep_bytes is None or kept < self._keep_bytes):
                 return
             with suppress(OSError):  # first: after a crash nothing would delete it
                 statistics_path(self.path, self._first.number).unlink()

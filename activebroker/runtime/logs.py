@@ -26,10 +26,10 @@ READERS = 16  # that keep their place in a log: as many slow subscribers cost no
 
 def open_log(spec: LogSpec, type: EventType) -> LogWriter:
     """The log in a directory; it is opened, or begun, when it is first used."""
-    return LogWriter(_Disk(spec, type))
+    return LogWriter(DiskLog(spec, type))
 
 
-class _Disk:
+class DiskLog:
     """A log as a stage sees it; see `activebroker.node.execution.log_writer.Store`."""
 
     def __init__(self, spec: LogSpec, type: EventType) -> None:
@@ -83,6 +83,12 @@ class _Disk:
 
     def retain(self) -> None:
         self._change(Log.retain)
+
+    def oldest(self) -> tuple[int, int | None]:
+        return (self.next, None) if self._log is None else self._log._oldest()
+
+    def drop_before(self, position: int) -> None:
+        self._change(lambda log: log._drop_before(position))
 
     def _change(self, change: Callable[[Log], object]) -> None:
         assert self._log is not None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Protocol
@@ -21,6 +21,7 @@ from activebroker.io.driver.host import Steps
 from activebroker.io.driver.partition import Demand, Partition
 from activebroker.matching import EVERYTHING
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.inputs import Input
 from activebroker.protocol.devices import ReportSpool
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import CloseSupplier, OpenChannel, OpenSupplier
@@ -55,8 +56,19 @@ class Host(Protocol):
 class Feed(Partition):
     """Offers all events, whoever wants them."""
 
-    stream = 0
-    is_logged = is_wanted = False
+    def __init__(self, lane: Lane, seq: int, host: Host) -> None:
+        super().__init__(lane.record.channel, lane.record.supplier, Cursor(), host.now, host.wake)
+        self.stream = 0
+        self.is_logged = self.is_wanted = False
+        self._lane, self._taken = lane, seq
+
+    @property
+    def backlog(self) -> range:
+        return range(self._taken, self._lane.next)
+
+    def inputs(self, outlet: Outlet) -> Iterator[Input]:
+        yield from super().inputs(outlet)
+        self._taken = outlet.offsets[self.supplier][1]
 
     @property
     def demand(self) -> Demand:
@@ -99,6 +111,7 @@ class Forwarder:
                 lane.error = None
                 yield from self._send(feed)
                 yield from self._close(feed)
+                self.feed = None
             except ActiveBrokerError as error:
                 self.feed = None
                 if host.is_lost:
@@ -119,7 +132,7 @@ class Forwarder:
         lane.creates = False
         self.sent = min(record.cursor, self._limit())
         self._reported = lane.backlog, record.dropped
-        feed = Feed(*self._names, Cursor(), host.now, host.wake)
+        feed = Feed(lane, self.sent, host)
         feed.outlet = yield from self._ask(
             OpenSupplier(
                 *self._names,
@@ -200,7 +213,7 @@ class Forwarder:
             yield wait
 
     def _close(self, feed: Feed) -> Steps[None]:
-        lane, self.feed = self.lane, None
+        lane = self.lane
         boundary = next(iter(lane.record.boundaries), None)
         if boundary is not None and min(self.sent, lane.record.cursor) < boundary.seq:
             boundary = None

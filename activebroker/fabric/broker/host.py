@@ -40,6 +40,7 @@ from activebroker.runtime import (
     Runtime,
     Succession,
 )
+from activebroker.spool.options import Spool
 from activebroker.storage import DataDirectory
 from activebroker.transport import (
     LocalHub,
@@ -185,7 +186,9 @@ class JoinedHost:
         zone: str = "",
         limits: Policy | str | PathLike[str] | None = None,
         compression: bool | None = None,
+        spool: Spool | str | PathLike[str] | None = None,
     ) -> None:
+        self.spool = spool if isinstance(spool, Spool | None) else Spool(spool)
         host_of(first_of(address))  # raises for what is no address
         listen = bool(listen) if listen in (0, 1) else listen
         check_listening(listen, advertise)
@@ -197,10 +200,10 @@ class JoinedHost:
             check_text(name, "this process's name", LONGEST_NODE_NAME)
         if name == REGISTRAR:
             raise NameTaken(f"{name!r} is the name of a part of the fabric: choose another.")
-        self._name = name or f"client-{secrets.token_hex(4)}"
+        self.name = name or f"client-{secrets.token_hex(4)}"
         if (token := token_in(self.key)) is not None:
-            self._name = owned_by(token.member, self._name)
-            check_text(self._name, "this process's name, with its member's", LONGEST_NODE_NAME)
+            self.name = owned_by(token.member, self.name)
+            check_text(self.name, "this process's name, with its member's", LONGEST_NODE_NAME)
         self._listen, self._advertise, self._compression = listen, advertise, compression
         self._zone = check_zone(zone)
         self._limits = check_limits(limits)
@@ -214,7 +217,7 @@ class JoinedHost:
         known = [*self.address.split(","), *self.seeds.split(",")]
         joining = partial(
             join_fabric,
-            self._name,
+            self.name,
             self.key,
             ",".join(dict.fromkeys(known)),
             self._listen,

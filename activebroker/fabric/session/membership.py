@@ -107,14 +107,25 @@ class Membership:
         self._members = Members(reconnect)
         self._closed = False
         self._reconnector: Reconnector | None = None
+        self._node: Runtime | None = None
         try:
-            if reconnect:
-                self._reconnector = Reconnector(self._program, self._join, self._use)
-            else:
-                self._use(self._join())
+            self._begin(reconnect)
         except BaseException:
             self._host.close()
             raise
+
+    def _begin(self, reconnect: bool) -> None:
+        if reconnect:
+            self._reconnector = Reconnector(self._program, self._join, self._use)
+        else:
+            self._use(self._join())
+        self._registry = self._runtime.registry
+
+    @property
+    def _runtime(self) -> Runtime:
+        if self._node is None:  # only with a spool
+            raise Unreachable(f"This process has not reached its fabric at {self.address} yet.")
+        return self._node
 
     @property
     def node(self) -> str:
@@ -254,7 +265,7 @@ class Membership:
         )
 
     def type_of(self, info: ChannelInfo) -> EventType:
-        return self._runtime.registry.resolve(info.type)
+        return self._registry.resolve(info.type)
 
     def derive_elsewhere(self, body: Move | Offload | Distribute) -> None:
         """Ask for a move or an offload; copying ahead and each of the two phases may take the
@@ -281,13 +292,13 @@ class Membership:
 
     def register(self, type: EventType) -> None:
         """Let events of this type come as instances of its class."""
-        self._runtime.registry.register(type)
+        self._registry.register(type)
 
     def failures(self, channel: str) -> DeadLetters:
         return self._failures.setdefault(channel, DeadLetters(self, channel))
 
     def resolve(self, description: TypeDescription) -> EventType:
-        return self._runtime.registry.resolve(description)
+        return self._registry.resolve(description)
 
     def find_log(self, channel: str, patience: float, supplier: str = "") -> LogInfo:
         """What a channel's log has. While its broker is away, wait for `patience` seconds."""
@@ -414,7 +425,7 @@ class Membership:
         return self._host.open(self._on_failures, succession)
 
     def _use(self, runtime: Runtime) -> None:
-        self._runtime = runtime
+        self._node = runtime
         self._members.use(runtime)
 
     def _on_failures(self, report: FailuresReported) -> None:

@@ -24,6 +24,7 @@ from activebroker.events import TypeRegistry
 from activebroker.node.effects import Legacy
 from activebroker.node.program import Answer, Ask, Program
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
+from activebroker.runtime.runtime import warm_up
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +38,8 @@ class Reconnector:
     """Gives a program a runtime, and another one when the node has departed.
 
     `join(succession)` starts a runtime, `use(runtime)` is called with the one to use from now on.
+    With `prompt`, the first runtime is awaited for only so many seconds, and a later refusal is not
+    final: the program has a spool.
     """
 
     def __init__(
@@ -44,19 +47,46 @@ class Reconnector:
         program: Program[EventQueue, PublishBuffer],
         join: Callable[[Succession], Runtime],
         use: Callable[[Runtime], None],
+        prompt: float | None = None,
     ) -> None:
         self._program = program
         self._join = join
         self._use = use
-        self._registry = TypeRegistry()
+        self.registry = TypeRegistry()
         self._state = threading.Condition()
         self._users = 0
         self._reason = ""  # why the program is in no fabric now
         self._over: Unreachable | None = None  # why it will not be in one again
         self._left = Legacy("")  # what the nodes before have left
         self._closed = threading.Event()
-        self._runtime = join(Succession(self._registry, self._left, self._departed))
-        use(self._runtime)
+        self._persists = False
+        self._refusal: ActiveBrokerError | None = None  # of the last attempt
+        if prompt is None:
+            self._runtime = join(Succession(self.registry, self._left, self._departed))
+            use(self._runtime)
+        else:
+            self._join_later(prompt)
+
+    def _join_later(self, prompt: float) -> None:
+        warm_up()
+        self._persists, self._reason = True, "This process has not reached its fabric yet."
+        threading.Thread(target=self._rejoin, name="activebroker joining", daemon=True).start()
+        try:
+            with self._state:
+                self._state.wait_for(lambda: not self._reason or self._refusal, prompt)
+            if not isinstance(refusal := self._refusal, Unreachable | DeadlineExceeded | None):
+                raise refusal
+        except BaseException:
+            self._closed.set()
+            raise
+        if reason := self._reason:
+            log.warning("%s Its events wait in the spool.", reason)
+
+    @property
+    def absence(self) -> str:
+        """Why the program is in no fabric now; empty if it is in one."""
+        reason, refusal = self._reason, self._refusal
+        return f"{reason} {refusal}" if reason and refusal else reason
 
     def steadily(self, operation: Callable[[], T], patience: float) -> T:
         """Do an operation with one runtime, and return its result; it begins anew if that runtime
@@ -82,7 +112,7 @@ class Reconnector:
             return
         with self._state:
             if not self._state.wait_for(lambda: not self._reason or self._over, patience):
-                raise Unreachable(f"{self._reason} It was not back within {patience:.3g} s.")
+                raise Unreachable(f"{self.absence} It was not back within {patience:.3g} s.")
             if self._over is not None:
                 raise Unreachable(str(self._over))
             self._users += 1
@@ -106,7 +136,7 @@ class Reconnector:
         """Wait for at most so many seconds until the program is in the fabric; then try no more."""
         with self._state:
             self._state.wait_for(lambda: not self._reason or self._over, patience)
-        self._closed.set()
+            self._closed.set()
         if self._reason:
             self._give_up(Unreachable(self._reason))
 
@@ -130,11 +160,12 @@ class Reconnector:
             self._give_up(Unreachable(self._reason))
             return
         wait = FIRST_WAIT
+        passing = (ActiveBrokerError,) if self._persists else (Unreachable, DeadlineExceeded)
         while not self._closed.is_set():
             try:
                 self._attempt()
-            except (Unreachable, DeadlineExceeded) as error:
-                log.info("not back in the fabric yet: %s", error)
+            except passing as error:
+                self._refused(error)
                 self._closed.wait(wait * random.uniform(0.5, 1.0))
                 wait = min(2 * wait, LONGEST_WAIT)
             except ActiveBrokerError as error:
@@ -143,11 +174,21 @@ class Reconnector:
                 self._give_up(final)
                 return
             else:
-                log.warning("this process is back in its fabric")
+                if self._left.reason:
+                    log.warning("this process is back in its fabric")
                 return
 
+    def _refused(self, error: ActiveBrokerError) -> None:
+        if isinstance(error, Unreachable | DeadlineExceeded):
+            log.info("not back in the fabric yet: %s", error)
+        elif str(error) != str(self._refusal):
+            log.error("This process cannot join its fabric; events stay in its spool: %s", error)
+        with self._state:
+            self._refusal = error if self._persists else None
+            self._state.notify_all()
+
     def _attempt(self) -> None:
-        runtime = self._join(Succession(self._registry, self._left, self._departed))
+        runtime = self._join(Succession(self.registry, self._left, self._departed))
         try:
             durable = runtime.data_id is not None
             steps = self._program.restore(runtime, self._left, time.monotonic(), durable)
@@ -156,11 +197,11 @@ class Reconnector:
                 while True:
                     ask = steps.send(_answer(runtime, ask))
             with self._state:
-                if runtime.orphaned:
-                    raise Unreachable(runtime.orphaned)
+                if runtime.orphaned or self._closed.is_set():
+                    raise Unreachable(runtime.orphaned or "The fabric was closed.")
                 self._runtime = runtime
                 self._use(runtime)
-                self._reason = ""
+                self._reason, self._refusal = "", None
                 self._state.notify_all()
         except BaseException as error:
             runtime.depart(str(error))

@@ -83,6 +83,11 @@ class Partition:
         repeats = self.cursor.stream is not None
         return self.cursor.seq if repeats else max(self.cursor.seq, self._reached)
 
+    @property
+    def backlog(self) -> range:
+        """The numbers of events that are known to wait for the node: those in a spool."""
+        return range(0)
+
     def keys_for(self, demand: Demand) -> dict[str, KeySet]:
         """The key sets by which records may be left out."""
         return granted(self._subscribers.grants, common_keys(demand))

@@ -184,7 +184,7 @@ class PublishBuffer:
                 self._wait_for_room(patience)
             # Another thread may have published since the rows were numbered.
             if (shift := self._next_seq - batches[0].first_seq) != 0:
-                batches = [_renumbered(batch, shift) for batch in batches]
+                batches = [renumbered(batch, shift) for batch in batches]
             for batch in batches:
                 self._parts.extend(_cut(batch) if self.stream is None else [batch])
             self._rows += count
@@ -460,7 +460,7 @@ def _cut(batch: Batch) -> list[Batch]:
     return [batch.slice(start, step) for start in range(0, batch.num_rows, step)]
 
 
-def _renumbered(batch: Batch, shift: int) -> Batch:
+def renumbered(batch: Batch, shift: int) -> Batch:
     seqs = pa.array(batch.seqs + shift)
     columns = batch.columns.set_column(0, batch.columns.schema.field(0), seqs)
     return Batch(batch.supplier, batch.type, columns, tombstones=batch.tombstones)

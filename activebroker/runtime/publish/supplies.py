@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -26,6 +27,18 @@ class PartitionBuffer(PublishBuffer):
     @property
     def keeps(self) -> bool:
         return self.partition.keep
+
+    @property
+    def published(self) -> int:
+        return self.partition.backlog.stop
+
+    @property
+    def taken(self) -> int:
+        return self.partition.backlog.start
+
+    @property
+    def empty(self) -> bool:
+        return self.partition.error is not None or not self.partition.backlog
 
     def attach(self, filled: Callable[[], None]) -> None:
         self.partition.filled = filled
@@ -92,7 +105,9 @@ class Supplies:
                     self.filled.append(id)
                     break
         for number, upto in self._backlogs.pop(id, ()):
-            if buffer is None or buffer.empty or buffer.taken >= upto:
+            upto = upto if buffer is None else min(upto, buffer.published)
+            is_early = outlet is not None and outlet.spooled and id not in self._unclaimed
+            if not is_early if buffer is None else buffer.empty or buffer.taken >= upto:
                 yield BacklogTaken(number)
             else:
                 self._backlogs.setdefault(id, []).append((number, upto))
@@ -102,7 +117,7 @@ class Supplies:
 
     def take_backlog(self, effect: TakeBacklog) -> None:
         buffer = self.buffers.get(effect.outlet)
-        upto = 0 if buffer is None else buffer.published
+        upto = sys.maxsize if buffer is None else buffer.published
         self._backlogs.setdefault(effect.outlet, []).append((effect.number, upto))
         self.filled.append(effect.outlet)
 

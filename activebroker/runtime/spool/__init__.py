@@ -1,0 +1,1 @@
+"""A spool on a real disk, and the thread that writes and forwards it."""

@@ -1,0 +1,123 @@
+"""The folder of a spool; see `activebroker.spool.storage.Storage`."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from xxhash import xxh3_64_digest as checksum
+
+from activebroker.core.errors import Cause, InvalidOption, LogDamaged, LogInUse, LogUnavailable
+from activebroker.events import EventType
+from activebroker.log.disk import make_directory, sync_directory, sync_file, write
+from activebroker.log.lock import Lock
+from activebroker.protocol.specs import LogSpec
+from activebroker.runtime.logs import DiskLog
+from activebroker.spool.options import Spool
+
+FORMAT = 1
+_OWN = {"lock", "format.new", "lost+found"}  # may be there before it is a spool
+
+
+class Folder:
+    """Locked until it is closed. `token` is random, and stays the same in a copy."""
+
+    def __init__(self, options: Spool) -> None:
+        self.path = Path(options.path).absolute()
+        self.segment_bytes = min(max(options.max_bytes // 16, 4096), 8 << 20)
+        file = self.path / "format"
+        with self._using():
+            make_directory(self.path)
+            if not file.exists() and {each.name for each in self.path.iterdir()} - _OWN:
+                raise InvalidOption(f"{self.path} has other files. Give a spool its own folder.")
+            try:
+                self._lock = Lock(self.path)
+            except LogInUse as error:
+                raise LogInUse(
+                    f"The spool {self.path} is in use by process {error.details['process']}. Give "
+                    "each process its own folder.",
+                    process=error.details["process"],
+                ) from None
+            try:
+                self.token = self._read_format(file)
+                self.id = f"{self.token}-{file.stat().st_ctime_ns:x}"  # no copy preserves that
+            except BaseException:
+                self.close()
+                raise
+
+    def _read_format(self, file: Path) -> str:
+        if not file.exists():
+            _replace(file, f"spool {FORMAT} {secrets.token_hex(6)}\n".encode())
+        match file.read_text("ascii", "replace").split():
+            case ["spool", version, token] if version == str(FORMAT):
+                return token
+            case ["spool", version, *_] if version.isdecimal() and int(version) > FORMAT:
+                text = f"{file} has format {version}, of a later release. Upgrade activebroker."
+                raise LogUnavailable(text, cause=Cause.NEWER_FORMAT, path=str(file))
+        raise _damaged(file)
+
+    def names(self, prefix: str) -> list[str]:
+        with self._using():
+            found = [_read(file) for file in self.path.glob("*.blob")]
+        return sorted(name for name, _ in filter(None, found) if name.startswith(prefix))
+
+    def load(self, name: str) -> bytes | None:
+        with self._using():
+            return found[1] if (found := _read(self._file(name, ".blob"))) else None
+
+    def save(self, name: str, data: bytes | None) -> None:
+        file, key = self._file(name, ".blob"), name.encode()
+        with self._using():
+            if data is None:
+                file.unlink(missing_ok=True)
+                sync_directory(self.path)
+            else:
+                body = len(key).to_bytes(4, "little") + key + data
+                _replace(file, checksum(body), body)
+
+    def log(self, name: str, type: EventType) -> DiskLog:
+        path = str(self._file(name, ".events"))
+        return DiskLog(LogSpec(path=path, segment_bytes=self.segment_bytes), type)
+
+    def close(self) -> None:
+        self._lock.close()
+
+    def _file(self, name: str, suffix: str) -> Path:
+        return self.path / (hashlib.sha256(name.encode()).hexdigest()[:24] + suffix)
+
+    @contextmanager
+    def _using(self) -> Iterator[None]:
+        try:
+            yield
+        except LogUnavailable:
+            raise
+        except OSError as error:
+            text = f"The spool {self.path} cannot be used: {error}. Check its disk."
+            raise LogUnavailable(text) from error
+
+
+def _replace(file: Path, *parts: bytes) -> None:
+    unfinished = file.with_suffix(".new")
+    with unfinished.open("wb", buffering=0) as opened:
+        write(opened.fileno(), parts)
+        sync_file(opened.fileno())
+    unfinished.replace(file)
+    sync_directory(file.parent)
+
+
+def _read(file: Path) -> tuple[str, bytes] | None:
+    try:
+        data = file.read_bytes()
+    except FileNotFoundError:
+        return None
+    if checksum(data[8:]) != data[:8]:
+        raise _damaged(file)
+    end = 12 + int.from_bytes(data[8:12], "little")
+    return data[12:end].decode(), data[end:]
+
+
+def _damaged(file: Path) -> LogDamaged:
+    return LogDamaged(f"{file} is not as it was written. Restore the spool, or use a new folder.")
