@@ -67,7 +67,7 @@ from activebroker.directory.status.summary import Summary
 from activebroker.directory.status.totals import Gatherer
 from activebroker.directory.tables.tables import Tables
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
-from activebroker.protocol.devices import ReportSpool
+from activebroker.protocol.devices import ForgetDevice, ReportSpool
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
 from activebroker.protocol.letters import DiscardLetters, LettersPosted, ReadLetters, ReplayLetters
@@ -158,7 +158,7 @@ class Directory:
         self.routing = routing = Routing(context)
         self._trees = Trees(context, queue, self._moves, routing)
         self._router_change = RouterChange(context, queue, teardown, routing, self._trees)
-        placement = SupplierPlacement(
+        self._placement = placement = SupplierPlacement(
             context, wiring, queue, self._moves, teardown, self._scheduler
         )
         self._derivations = Derivations(context, wiring, teardown, placement, self._leases)
@@ -302,6 +302,8 @@ class Directory:
                 return self._channels.open_supplier(body)
             case CloseSupplier():
                 return self._channels.close_supplier(body)
+            case ForgetDevice():
+                return devices.forget(self.context, body)
             case Subscribe():
                 return self._channels.subscribe(body)
             case FindLog():
@@ -313,7 +315,7 @@ class Directory:
             case Unsubscribe():
                 return self._channels.unsubscribe(body)
             case SwitchChannel():
-                return switch(self.context, self._wiring, body)
+                return switch(self.context, self._wiring, self._placement, body)
             case Derive():
                 return self._derivations.derive(body, self._upgrades.is_parked)
             case AddSource():
@@ -333,10 +335,13 @@ class Directory:
             case DiscardLetters():
                 return dead_letters.discard(self.context, body)
             case Reconfigure():
-                return reconfigure(self.context, self._wiring, body, self._upgrades)
+                return reconfigure(
+                    self.context, self._wiring, self._placement, body, self._upgrades
+                )
 
     def tick(self) -> None:
         """Called several times a second."""
+        self.context.start_clock()
         self._queue.expire()
         self.tables.keys.review()
         self._shared_objects.review()

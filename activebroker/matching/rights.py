@@ -78,7 +78,7 @@ def allowed(chunk: Chunk, right: str) -> Chunk | None:
     that as padding; so may the buffers in which a chunk has come.
     """
     batch = chunk.batch
-    if not len(rows := _rows(batch, right)):
+    if not len(rows := rows_within(batch, right)):
         return None
     batch = batch.take(rows) if isinstance(batch, SmallBatch) else batch.copy_of(rows)
     positions = None if chunk.positions is None else as_array(chunk.positions)[rows]
@@ -100,7 +100,7 @@ def redacted(error: Error) -> Error:
 
 def why_unfit(right: str, versions: Sequence[TypeDescription]) -> str:
     """Why a right fits no version of a channel's type, as a clause; empty if it fits one."""
-    reasons = [_described(right, each) for each in versions]
+    reasons = [described(right, each) for each in versions]
     return str(reasons[0]) if all(isinstance(each, str) for each in reasons) else ""
 
 
@@ -109,14 +109,14 @@ def narrowed(interest: Interest, right: str, versions: Iterable[TypeDescription]
     if not right:
         return interest
     for type in versions:
-        if not isinstance(_described(right, type), str):
+        if not isinstance(described(right, type), str):
             return _narrowed(interest, right, type)
     return replace(interest, right=EVERYTHING.json)
 
 
 @lru_cache(maxsize=4096)
 def _narrowed(interest: Interest, right: str, type: TypeDescription) -> Interest:
-    predicate = _described(right, type)
+    predicate = described(right, type)
     assert isinstance(predicate, Predicate)
     assumes = together([interest.assumes, assumed(predicate, schema_of(type), members=False)])
     onward = predicate
@@ -127,7 +127,7 @@ def _narrowed(interest: Interest, right: str, type: TypeDescription) -> Interest
     )
 
 
-def _rows(batch: Batch, right: str) -> Ints:
+def rows_within(batch: Batch, right: str) -> Ints:
     if is_progress(batch) or (predicate := _for(right, batch.type)) is None:
         return np.empty(0, np.int64)
     if has_objects(batch, lambda: False):
@@ -144,7 +144,7 @@ def _for(right: str, type: EventType) -> Predicate | None:
             _bound.clear()
         found: Predicate | None
         try:
-            found = _bind(right, type.whole.fingerprint, type.whole.schema)
+            found = bound(right, type.whole.fingerprint, type.whole.schema)
             # A key that was left out must not count as absent.
             found = found if type.has(read_by(found)) else None
         except (AccessDenied, InvalidOption):
@@ -155,15 +155,15 @@ def _for(right: str, type: EventType) -> Predicate | None:
 
 
 @lru_cache(maxsize=4096)
-def _described(right: str, type: TypeDescription) -> Predicate | str:
+def described(right: str, type: TypeDescription) -> Predicate | str:
     """The predicate for events of this type, or why there is none."""
     try:
-        return _bind(right, type.fingerprint, schema_of(type))
+        return bound(right, type.fingerprint, schema_of(type))
     except (AccessDenied, InvalidOption, ProtocolError) as error:
         return str(error)
 
 
-def _bind(right: str, fingerprint: str, schema: pa.Schema) -> Predicate:
+def bound(right: str, fingerprint: str, schema: pa.Schema) -> Predicate:
     """The right as it reads events of a type. Raises AccessDenied, and as `parsed_right` does."""
     predicate = parsed_right(right)
     if fingerprint == ANY.fingerprint:

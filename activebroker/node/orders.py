@@ -92,6 +92,7 @@ from activebroker.protocol.totals import ReportTotals
 from activebroker.protocol.watermarks import (
     HoldSupplier,
     ReportBehind,
+    ReportRepeats,
     TellIdle,
     TellSuppliers,
     Warn,
@@ -256,6 +257,8 @@ class Orders:
                 ):
                     stage.order.told(order)
                     self._plane.touch(stage_id)
+            case ReportRepeats(stage):
+                return stage in self._plane.outlets and self._plane.outlets[stage].repeats()
             case ReportBehind():
                 return self._stages.behind(order)
             case HoldSupplier():

@@ -121,6 +121,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
     Rule.DERIVE: (requests.Derive,),
     Rule.MANAGE: (
         requests.CloseChannel,
+        devices.ForgetDevice,
         requests.Move,
         requests.StartReplay,
         requests.TellStory,

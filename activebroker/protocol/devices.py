@@ -38,3 +38,4 @@ class Device(msgspec.Struct, frozen=True):
     backlog: int = 0
     dropped: int = 0
     offer: str = ""
+    is_open: bool = False

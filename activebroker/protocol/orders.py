@@ -18,6 +18,7 @@ from activebroker.protocol.totals import OTHER, ReportTotals
 from activebroker.protocol.watermarks import (
     HoldSupplier,
     ReportBehind,
+    ReportRepeats,
     TellIdle,
     TellSuppliers,
     Warn,
@@ -415,6 +416,7 @@ Order = (
     | TellSuppliers
     | TellIdle
     | ReportBehind
+    | ReportRepeats
     | HoldSupplier
     | Warn
     | ChangeStage

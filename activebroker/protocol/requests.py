@@ -5,7 +5,7 @@ from __future__ import annotations
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
-from activebroker.protocol.devices import Count, ReportSpool, SpoolId
+from activebroker.protocol.devices import Count, ForgetDevice, ReportSpool, SpoolId
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
 from activebroker.protocol.members import AccessRequest
@@ -88,7 +88,7 @@ class OpenSupplier(Request, frozen=True):
     spool: SpoolId = ""
     backlog: Count = 0  # see `ReportSpool`
     dropped: Count = 0
-    offer: str = ""  # a predicate, as JSON, that is true of all its events
+    offer: str = ""  # see `matching/offers.py`
 
 
 class CloseSupplier(Request, frozen=True):
@@ -309,6 +309,7 @@ ChangeRequest = (
     | CloseChannel
     | OpenSupplier
     | CloseSupplier
+    | ForgetDevice
     | Subscribe
     | FindLog
     | BeginBatch

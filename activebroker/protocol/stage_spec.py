@@ -23,6 +23,7 @@ class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
     gated: bool = False  # those before the marks of a switch are dropped
     # Only for an aligned filter:
     suppliers: dict[str, int] = {}  # the streams of those that are open
+    excused: tuple[str, ...] = ()  # see `TellSuppliers`
     repeats: bool = False  # the filter was recovered, and may not have had all retained events
 
 

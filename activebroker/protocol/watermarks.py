@@ -16,6 +16,7 @@ class TellSuppliers(Request, frozen=True):
     opened: dict[str, int]
     reviewed: bool = False  # it answers `ReviewWanted`: all that was sent has reached the filter
     gone: tuple[str, ...] = ()  # of those that the stage has named
+    excused: tuple[str, ...] = ()  # they send it nothing: it must not wait, even for declared ones
 
 
 class ReviewWanted(Message, frozen=True):
@@ -57,6 +58,14 @@ class ReportBehind(Request, frozen=True):
     output: bool
 
     answer = tuple[str, ...] | None
+
+
+class ReportRepeats(Request, frozen=True):
+    """Answer whether a stage has yet to make again what a subscriber has."""
+
+    stage: int
+
+    answer = bool
 
 
 class StallSeen(Message, frozen=True):

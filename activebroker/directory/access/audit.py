@@ -16,6 +16,7 @@ from activebroker.core.errors import ActiveBrokerError, shortened
 from activebroker.core.names import member_of
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.persistence.format import AUDIT
+from activebroker.protocol.devices import ForgetDevice
 from activebroker.protocol.members import AuditEntry
 from activebroker.protocol.requests import CloseChannel, Derive, Join, Move, Reconfigure
 
@@ -29,22 +30,10 @@ LONGEST = 400  # characters of a text
 class Audit:
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._offset = context.outside.era / 1e6  # from the directory's time to that since 1970
-        self._is_set = False
         self._last = 0
         self._kept: dict[bool, deque[int]] = {False: deque(), True: deque()}  # by: is a refusal
         self._refusals: Counter[str] = Counter()
         self._period_ends = 0.0
-
-    @property
-    def time(self) -> float:
-        """Seconds since 1970."""
-        if not self._is_set:  # the era is the time at which the directory was founded
-            self.set_clock(self._offset)
-        return self._context.now + self._offset
-
-    def set_clock(self, time: float) -> None:
-        self._offset, self._is_set = time - self._context.now, True
 
     def restore(self) -> None:
         for each in self.entries():
@@ -82,6 +71,8 @@ class Audit:
                 detail = f"{envelope.name} ({envelope.code_hash[:12]})"
             case Move(channel, to):
                 action, subject, detail = "moved", channel, f"to {', '.join((to, *body.others))}"
+            case ForgetDevice(channel, supplier):
+                action, subject, detail = "forgot", channel, supplier
             case CloseChannel(name):
                 action, subject, detail = "closed", name, ""
             case _:
@@ -100,7 +91,7 @@ class Audit:
             return
         self._last += 1
         subject, detail = shortened(subject, LONGEST), shortened(detail, LONGEST)
-        entry = AuditEntry(self._last, self.time, member, process, action, subject, detail)
+        entry = AuditEntry(self._last, self._context.time, member, process, action, subject, detail)
         log.info("audit: %r %s %r %r", process, action, subject, detail)
         records, kept = self._context.records, self._kept[action == REFUSED]
         records.put(AUDIT, "", str(entry.number), encode(entry))

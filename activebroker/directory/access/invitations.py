@@ -88,7 +88,7 @@ class Invitations:
             self._check_ready()
             match body:
                 case SetClock(time):
-                    self._audit.set_clock(time)
+                    self._context.set_clock(time)
                     self._expire()
                     return done(None, None)
                 case ListInvited():
@@ -123,7 +123,7 @@ class Invitations:
                 "members when it restarts. Ask for a new invitation.",
                 cause=Cause.UNKNOWN_TOKEN,
             )
-        if why := invited.why_ended(self._audit.time):
+        if why := invited.why_ended(self._context.time):
             self._audit.refused(body.name, "", f"its token is {why}")
             raise ended(member, why)
 
@@ -170,7 +170,7 @@ class Invitations:
 
     def _expire(self) -> None:
         for each in list(self._invited.values()):
-            if not each.ended and each.why_ended(self._audit.time):
+            if not each.ended and each.why_ended(self._context.time):
                 self._audit.note("", EXPIRED, each.name)
                 self._end(each, EXPIRED)
 

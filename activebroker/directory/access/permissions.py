@@ -21,11 +21,12 @@ from activebroker.core.names import member_of, owned_by
 from activebroker.directory.access.audit import Audit
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.roles import Log, Sequencer
 from activebroker.events import JSON, TypeDescription, TypeRegistry
 from activebroker.filters import Envelope
 from activebroker.protocol.allow_list import Rule, has_pickles, rule_of
+from activebroker.protocol.devices import ForgetDevice
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.letters import ReadLetters
 from activebroker.protocol.members import ADMIN, BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, ended
@@ -62,7 +63,7 @@ class Permissions:
         try:
             if member := member_of(caller):
                 invited = self._context.invited[member]
-                if why := invited.why_ended(self._audit.time):
+                if why := invited.why_ended(self._context.time):
                     raise ended(member, why)
                 body = _Check(self._context, invited, caller).of(body)
             if isinstance(body, Derive | Reconfigure):
@@ -297,6 +298,10 @@ class _Check:
     def _manage(self, body: object, name: str) -> None:
         if self._is_own(channel := self._channels.get(name)):
             return
+        if isinstance(body, ForgetDevice) and isinstance(channel, Root):
+            device = channel.devices.get(body.supplier)
+            if device is not None and member_of(device.node) == self._invited.name:
+                return
         self._need(name, ADMIN)
         if channel is None:
             raise UnknownChannel(f"There is no channel {name!r}.", channel=name)

@@ -16,6 +16,7 @@ from activebroker.directory.engine.changes import Change, Together
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers import devices
 from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.demand import demand
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER
@@ -60,6 +61,7 @@ class Resumption:
         restored = restore(self._context)
         for channel, inlets in restored.items():
             if isinstance(channel, Root):
+                devices.restore(self._context, channel)
                 self._routing.adopt(channel, channel.routing)
                 self._routing.resuming.add(channel.name)
                 continue

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import filterfalse
 
 from activebroker.directory.engine.changes import Attempt, Calls, Change
@@ -33,6 +33,14 @@ def announce(context: Context, channels: list[Derived], streams: Streams) -> Cha
         ]
     if calls:
         yield from Attempt[object](calls)
+
+
+def excuse(context: Context, channels: list[Derived], suppliers: Collection[str]) -> None:
+    """These suppliers send these filters nothing. Aligned filters do not wait for them."""
+    streams = dict.fromkeys(suppliers, 0)
+    for channel, its in _reached(context.graph, channels if streams else [], streams):
+        for stage in channel.stages.values() if channel.aligns else ():
+            context.ask(stage.node, TellSuppliers(stage.id, {}, excused=tuple(its)))
 
 
 def announce_first(context: Context, channel: Derived) -> Change[None]:

@@ -52,6 +52,7 @@ class Context:
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
         self.unconfirmed = stored is not None  # by a majority of the data directories
         self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed
+        self._offset: float | None = None  # of the wall clock from `now`
 
     @property
     def living_registrars(self) -> list[str]:
@@ -98,6 +99,19 @@ class Context:
     @property
     def now(self) -> float:
         return self.outside.now()
+
+    @property
+    def time(self) -> float:
+        """Seconds since 1970."""
+        return self.now + self.start_clock()
+
+    def start_clock(self) -> float:
+        if self._offset is None:  # the era is the time at which the directory was founded
+            self._offset = self.outside.era / 1e6 - self.now
+        return self._offset
+
+    def set_clock(self, time: float) -> None:
+        self._offset = time - self.now
 
     def set_timer(self, key: DirectoryTimer, after: float | None) -> None:
         """Have `timer_fired` called with the key; None takes that back."""

@@ -16,11 +16,12 @@ from activebroker.core.errors import (
     UnknownChannel,
     suggestion,
 )
-from activebroker.directory.engine.announcements import announce
+from activebroker.directory.engine.announcements import announce, excuse
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import ask_all, notices_for
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers import devices
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.switches import admit
 from activebroker.directory.logs.replays import start_replays
@@ -37,6 +38,7 @@ from activebroker.directory.model.names import (
     source_named,
     with_events,
 )
+from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.parts import CONSUMER, Outlet
 from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Sequencer
@@ -45,7 +47,6 @@ from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
-from activebroker.protocol.devices import Device
 from activebroker.protocol.orders import CloseOutlet, OpenOutlet, ReportLog
 from activebroker.protocol.requests import (
     CloseChannel,
@@ -173,27 +174,26 @@ class Channels:
             )
         yield from admit(self._context, self._wiring, channel, body.supplier)
         outlet = Outlet(self._graph.new_id(), body.node, body.supplier, source=body.source)
-        outlet.spooled = bool(body.spool)
+        stream = devices.stream_for(self._context, channel, body, self._graph.stream(outlet.id))
+        outlet.stream, outlet.spooled, outlet.offer = stream, bool(body.spool), body.offer
         try:
-            stream = self._graph.stream(outlet.id) if body.stream is None else body.stream
-            outlet.stream = stream
             how = stream, body.again, body.source, body.seq, outlet.spooled
             yield [(body.node, OpenOutlet(outlet.id, channel.name, body.supplier, *how))]
         except ActiveBrokerError:
             self._context.ask(body.node, CloseOutlet(outlet.id, finished=False))  # it may open late
             raise
         self._graph.add_outlet(channel, outlet)
-        if body.spool:
-            channel.devices[body.supplier] = Device(body.spool, stream, body.node, 0.0)
+        devices.opened(self._context, channel, body, stream)
         try:
             if body.again:
                 yield from self._wiring.pushdown.returned(channel, outlet, body.supplier)
-                yield from extend_horizons(self._context, channel, outlet)
+            if body.again or (body.spool and stream == body.stream):
+                yield from extend_horizons(self._context, channel, outlet, body.backlog)
             if body.again or (body.stream is not None and not outlet.rereads):
                 self._context.recorder.returned(channel, body.supplier)
-            yield from announce(
-                self._context, self._graph.children(channel), {body.supplier: stream}
-            )
+            fed = {each: reaches(channel, outlet, each) for each in self._graph.children(channel)}
+            excuse(self._context, [each for each in fed if not fed[each]], [body.supplier])
+            yield from announce(self._context, [e for e in fed if fed[e]], {body.supplier: stream})
             yield from self._placement.connect(channel)
         except ActiveBrokerError:
             yield from self._teardown.remove_supplier(channel, body.supplier)
@@ -216,6 +216,7 @@ class Channels:
             yield from self._teardown.remove_supplier(channel, body.supplier)
             if ends and body.supplier in channel.former:
                 channel.complete[body.supplier] = None
+                devices.ended(self._context, channel, body.supplier)
         return None
 
     def subscribe(self, body: Subscribe) -> Change[str]:

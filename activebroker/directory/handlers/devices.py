@@ -1,16 +1,105 @@
-"""Keeps a record of each supplier with a spool, so that the fabric knows it while it is away."""
+"""Keeps a record of each supplier with a spool, so that the fabric knows it while it is away.
+
+A record without a spool is *retired*: nobody waits for it. It has the latest stream of its name,
+since subscribers drop the events of earlier ones, and an offer, for filters that declare the name.
+"""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from activebroker.core.decoding import decode
+from activebroker.core.encoding import encoded
+from activebroker.core.errors import InvalidOption, NameTaken, suggestion
+from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
+from activebroker.core.names import member_of
+from activebroker.directory.engine.announcements import excuse
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.model.channels import Root
-from activebroker.protocol.devices import ReportSpool
+from activebroker.directory.model.channels import Root, inputs_of
+from activebroker.directory.model.names import channel_named
+from activebroker.directory.model.streams import absent_devices
+from activebroker.directory.persistence.format import DEVICE
+from activebroker.matching.offers import NOTHING
+from activebroker.protocol.devices import Device, ForgetDevice, ReportSpool
+from activebroker.protocol.requests import OpenSupplier
+from activebroker.protocol.specs import NOWHERE
+
+
+def restore(context: Context, root: Root) -> None:
+    stored = context.records.of(DEVICE, root.name).items()
+    records = [(name, decode(value, type=Device)) for name, value in stored]
+    for name, record in sorted(records, key=lambda each: (each[1].seen, each[0])):
+        (root.devices if record.spool else root.retired)[name] = record
+        left(context, root, name)
+
+
+def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> int:
+    """The stream of a supplier that opens: the one that it asks for, or a `new` one. Raises
+    NameTaken if an absent device has the name."""
+    name, device = body.supplier, root.devices.get(body.supplier)
+    if device and not (body.spool and member_of(body.node) in ("", member_of(device.node))):
+        whose = "with other credentials" if body.spool else "with a spool"
+        raise NameTaken(
+            f"Supplier {name!r} of channel {root.name!r} is a device {whose}, which is away. "
+            f"Choose another name, or give that one up: activebroker forget {root.name} {name}"
+        )
+    if not body.spool:
+        return new if body.stream is None else body.stream
+    had = (inputs_of(each).get(name, NOWHERE)[0] for each in context.graph.children(root))
+    known = device or root.retired.get(name)
+    latest = max([known.stream if known else 0, *had])
+    if body.stream is None or body.stream < latest or (device and device.spool != body.spool):
+        return max(new, latest + 1)
+    return body.stream
+
+
+def opened(context: Context, root: Root, body: OpenSupplier, stream: int) -> None:
+    if body.spool or body.offer or body.supplier in root.retired:
+        about = body.node, context.time, body.backlog, body.dropped, body.offer
+        _store(context, root, body.supplier, Device(body.spool, stream, *about, is_open=True))
 
 
 def reported(context: Context, body: ReportSpool, done: Done) -> None:
     root = context.graph.channels.get(body.channel)
-    if isinstance(root, Root) and (device := root.devices.get(body.supplier)) is not None:
-        root.devices[body.supplier] = replace(device, backlog=body.backlog, dropped=body.dropped)
+    device = root.devices.get(body.supplier) if isinstance(root, Root) else None
+    if root is not None and device is not None and device.is_open:
+        device = replace(device, backlog=body.backlog, dropped=body.dropped, seen=context.time)
+        _store(context, root.root, body.supplier, device)
     done(None, None)
+
+
+def left(context: Context, root: Root, supplier: str) -> None:
+    if (device := root.devices.get(supplier)) is not None and device.is_open:
+        _store(context, root, supplier, replace(device, is_open=False, seen=context.time))
+
+
+def ended(context: Context, root: Root, supplier: str) -> None:
+    if (device := root.devices.get(supplier)) is not None:
+        _store(context, root, supplier, replace(device, spool=""))
+
+
+def forget(context: Context, body: ForgetDevice) -> Change[None]:
+    yield from ()
+    root, name = channel_named(context.graph, body.channel), body.supplier
+    absent = absent_devices(root) if isinstance(root, Root) else {}
+    if name not in absent:
+        own = root.outlet(name)
+        why = f" It is open in the process {own.node!r}." if own else suggestion(name, absent)
+        raise InvalidOption(
+            f"Channel {root.name!r} has no absent device {name!r}.{why} "
+            "`activebroker status` lists the absent devices."
+        )
+    _store(context, root.root, name, replace(absent[name], spool="", offer=NOTHING))
+    excuse(context, context.graph.children(root), [name])
+
+
+def _store(context: Context, root: Root, name: str, record: Device) -> None:
+    root.devices.pop(name, None)
+    root.retired.pop(name, None)
+    (root.devices if record.spool else root.retired)[name] = record
+    if context.recorder.has(root):
+        context.records.put(DEVICE, root.name, name, encoded(record))
+    if len(root.retired) > MAX_ABSENT_SUPPLIERS:
+        del root.retired[oldest := next(iter(root.retired))]
+        context.records.delete(DEVICE, root.name, oldest)

@@ -26,6 +26,7 @@ from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers import offers
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.table_references import check_tables, forget_unread
 from activebroker.directory.handlers.upgrades import (
@@ -44,6 +45,7 @@ from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch, Log, Merger, Sequencer, Sink
+from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.next_version import history, version_of
 from activebroker.matching import EVERYTHING, Interest, union
@@ -71,7 +73,11 @@ def describe_filter(context: Context, upgrades: StoppedUpgrades, name: str, done
 
 
 def reconfigure(
-    context: Context, wiring: Wiring, body: Reconfigure, upgrades: StoppedUpgrades | None = None
+    context: Context,
+    wiring: Wiring,
+    placement: SupplierPlacement,
+    body: Reconfigure,
+    upgrades: StoppedUpgrades | None = None,
 ) -> Change[None]:
     """Give the filter of a derived channel the parameters, or the code, of another envelope.
 
@@ -95,6 +101,10 @@ def reconfigure(
         raise InvalidFilter(f"Channel {channel.name!r}: a table cannot be changed. Make a new one.")
     check_tables(context, body.envelope)
     forget_unread(context, channel)
+    heads = entry.branches or [entry]
+    for head, envelope in zip(heads, body.between or [body.envelope], strict=True):
+        yield from offers.before_change(context, placement, head, envelope)
+    _with_filter(wiring.graph, body.channel)  # it has ended if it could run nowhere
     before = [each.envelope for each in entry.branches]
     failure = yield from _change_branches(context, wiring, entry, body.between, body)
     if failure is None and isinstance(channel, Merger):
@@ -107,6 +117,8 @@ def reconfigure(
     if channel.next is None and (failure is None or not _is_mixed(channel)):
         after = [each for _, each in body.branches] if failure is None else before
         yield from _change_branches(context, wiring, entry, after, body)
+    for head in heads:
+        offers.after_change(context, head)
     if failure is not None:
         raise _error(body, failure)
 

@@ -22,10 +22,13 @@ from activebroker.core.errors import (
 from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers import offers
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Made, Root
 from activebroker.directory.model.names import channel_named, merges_above
+from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Log
+from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.protocol.orders import (
     AdmitSupplier,
     AwaitMarks,
@@ -38,12 +41,14 @@ from activebroker.protocol.requests import SwitchChannel
 from activebroker.protocol.specs import CAUSAL, Offsets, later
 
 
-def switch(context: Context, wiring: Wiring, body: SwitchChannel) -> Change[dict[str, int]]:
+def switch(
+    context: Context, wiring: Wiring, placement: SupplierPlacement, body: SwitchChannel
+) -> Change[dict[str, int]]:
     """Returns, by supplier, the sequence number of the first event that goes the new way.
 
     Raises SwitchFailed, or an error about the request.
     """
-    return (yield from _Switch(context, wiring, body).carry_out())
+    return (yield from _Switch(context, wiring, body).carry_out(placement))
 
 
 def admit(context: Context, wiring: Wiring, root: Root, supplier: str) -> Change[None]:
@@ -73,9 +78,11 @@ class _Switch:
         self._new = channel_named(context.graph, body.to)
         self._interest, self._right = restricted(right_of(context.invited, body.node), self._new)
         self._filters = list(dict.fromkeys([*_lineage(self._old), *_lineage(self._new)]))
+        self._marking: set[str | None] = set()  # the suppliers whose marks will come
 
-    def carry_out(self) -> Change[dict[str, int]]:
+    def carry_out(self, placement: SupplierPlacement) -> Change[dict[str, int]]:
         self._check()
+        yield from self._connect_both_ways(placement)
         body = self._body
         try:
             at = yield from self._prepare()
@@ -88,6 +95,22 @@ class _Switch:
             raise
         yield from self._wiring.remove_inlet(self._old, body.inlet)
         return at
+
+    def _connect_both_ways(self, placement: SupplierPlacement) -> Change[None]:
+        """A supplier whose offer concerns only one way has to send marks along both."""
+        root, old, new = self._old.root, _lineage(self._old)[:1], _lineage(self._new)[:1]
+        heads: list[Inlet | Derived] = [*old, *new]
+        if not old:
+            heads.append(self._old.inlets[self._body.inlet])
+        outlets = [
+            each
+            for each in root.outlets.values()
+            if not new or any(reaches(root, each, head) for head in heads)
+        ]
+        self._marking = {each.supplier for each in outlets}
+        for head in heads:
+            yield from offers.connect(self._context, placement, root, head, outlets)
+        self._go_on_unless("it has ended" if self._old.closed or self._new.closed else "")
 
     def _check(self) -> None:
         old, new, body = self._old, self._new, self._body
@@ -173,7 +196,7 @@ class _Switch:
                 self._context.ask(stage.node, SendMarks(stage.id, self._id, route))
         suppliers = {each.supplier: each for each in root.outlets.values() if each.supplier}
         calls: Calls = [(o.node, SendMarks(o.id, self._id, route)) for o in suppliers.values()]
-        calls.append((body.node, AwaitMarks(tuple(suppliers))))
+        calls.append((body.node, AwaitMarks(tuple(e for e in suppliers if e in self._marking))))
         *seqs, answer = yield from Attempt[int | str](calls, body.patience)
         at = {name: seq for name, seq in zip(suppliers, seqs, strict=True) if isinstance(seq, int)}
         silent = [name for name in suppliers if name not in at]

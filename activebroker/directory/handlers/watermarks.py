@@ -5,19 +5,23 @@ from __future__ import annotations
 from activebroker.core.errors import shortened
 from activebroker.core.timeouts import REVIEW_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.durability.resumption import Resumption
-from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.idleness import Inquiry, is_partition
 from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.model.channels import Derived
-from activebroker.directory.model.streams import reads_log, streams_into, suppliers_of
+from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import Log
+from activebroker.directory.model.streams import excused_from, reads_log, streams_into, suppliers_of
 from activebroker.filters.event_time.placeholders import shown
+from activebroker.protocol.devices import Device
 from activebroker.protocol.watermarks import (
     HoldSupplier,
     HoldWanted,
     IdlenessAsked,
+    ReportRepeats,
     ReviewWanted,
     StallSeen,
     TellIdle,
@@ -46,8 +50,9 @@ class Watermarks:
         if (channel := self._channel(body.channel)) is None or body.stage not in channel.stages:
             return
         opened = suppliers_of(channel)
-        gone = tuple(each for each in body.suppliers if each not in opened)
-        if gone and not body.overdue:
+        excused = set(excused_from(channel))
+        gone = tuple(each for each in body.suppliers if each not in opened and each not in excused)
+        if (gone and not body.overdue) or (yield from self._needs_device(channel, body)):
             return
         inquiry = Inquiry(context, self._sources, 0.0, False, False)
         # A restarted source reads its events again, which a flush does not wait for.
@@ -64,7 +69,28 @@ class Watermarks:
             return
         if (stage := channel.stages.get(body.stage)) is not None and stage.node in context.members:
             channel.recovery.repeats = False
-            context.ask(stage.node, TellSuppliers(stage.id, opened, True, gone))
+            told = TellSuppliers(stage.id, opened, True, gone, tuple(sorted(excused)))
+            context.ask(stage.node, told)
+
+    def _needs_device(self, channel: Derived, body: ReviewWanted) -> Change[bool]:
+        """Whether a recovered filter may need the events of an absent device to make again what
+        consumers have. A decision before that, even for idleness, would lead to other results."""
+        streams = streams_into(channel) if channel.recovery.repeats else ()
+        absent = {name for name, each in streams if isinstance(each, Device)}
+        if absent.intersection(body.lacking):
+            return True
+        if absent.isdisjoint(body.suppliers):
+            return False
+        steps = channel, *self._context.graph.below(channel)
+        # A log makes nothing again; but one that is away may have more than is known.
+        calls: Calls = [
+            (stage.node, ReportRepeats(stage.id))
+            for step in steps
+            for stage in step.stages.values()
+            if not (isinstance(step, Log) and stage.node in self._context.members)
+        ]
+        answers = yield from Attempt[bool](calls, REVIEW_TIMEOUT)
+        return any(each is not False for each in answers)
 
     def inquire(self, body: IdlenessAsked) -> Change[None]:
         context, resumed = self._context, self._resumption.began
@@ -80,7 +106,7 @@ class Watermarks:
     def hold(self, body: HoldWanted) -> None:
         if (channel := self._channel(body.channel)) is None:
             return
-        outlets = dict(streams_into(channel))
+        outlets = {name: each for name, each in streams_into(channel) if isinstance(each, Outlet)}
         known_as = channel.whole.name
         reason = (
             f"the filter of channel {known_as!r} waits for supplier {shown(body.holder)!r}, and "

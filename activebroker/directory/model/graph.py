@@ -12,6 +12,7 @@ from activebroker.core.indexed import Indexed
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Made, Relay, Root
 from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.flow import Flow
+from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.parts import SUPPLIER, Outlet, Stage
 from activebroker.directory.model.roles import Keeper, Log, Sink
 from activebroker.directory.model.tree_shapes import Branch, attach
@@ -339,7 +340,8 @@ class Graph:
             linked = self._linked(inlet.subscribers)
             for own in channel.outlets.values():
                 here = own.node == inlet.node
-                if _stream(own) not in linked and (here or not inlet.beside):
+                lacks = _stream(own) not in linked and (here or not inlet.beside)
+                if lacks and reaches(channel, own, inlet):
                     yield self.serving(channel, own, inlet), inlet
 
     def through(self, channel: Derived) -> list[tuple[str, str]]:
@@ -355,7 +357,7 @@ class Graph:
             dict.fromkeys(
                 outlet.node
                 for outlet in child.parent.outlets.values()
-                if _stream(outlet) not in linked
+                if _stream(outlet) not in linked and reaches(child.parent, outlet, child)
             )
         )
 
@@ -371,7 +373,8 @@ class Graph:
         feeds: list[tuple[Outlet, list[Flow]]] = []
         for outlet in () if child.unfed else (branch or child.parent).outlets.values():
             flows = [flow for flow in into if _stream(flow.outlet) == _stream(outlet)]
-            feeds.append((flows[0].outlet if flows else outlet, flows))
+            if flows or reaches(child.parent, outlet, child):
+                feeds.append((flows[0].outlet if flows else outlet, flows))
         return feeds
 
     def _linked(self, subscribers: int | str) -> set[int | str]:

@@ -25,6 +25,8 @@ class Outlet:
     relay: str = field(default="", compare=False)  # the relay whose outlet it is, if any
     spooled: bool = False  # its supplier sends from a spool
     offer: str = ""  # of its supplier: see `OpenSupplier`
+    # The subscribers that it serves whatever its offer is.
+    admitted: dict[tuple[str, int], None] = field(default_factory=dict, compare=False)
 
     @property
     def rereads(self) -> bool:

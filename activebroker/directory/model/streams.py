@@ -2,25 +2,57 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from activebroker.directory.model.channels import Channel, Derived, Root
+from activebroker.directory.model.offers import concerns, reaches
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch
 from activebroker.filters.event_time.placeholders import PARENT, SOURCE, stands_for
+from activebroker.protocol.devices import Device
+
+Streams = Iterator[tuple[str, Outlet | Device | None]]
 
 
-def streams_into(made: Derived) -> Iterator[tuple[str, Outlet | None]]:
+def streams_into(made: Derived) -> Streams:
     """The streams that are open and lead to a filter, by their names there, each with its
-    supplier's outlet if it has one."""
+    supplier's outlet, or the record of its absent device, if it has one."""
+    return _streams(made, _feeding)
+
+
+def excused_from(made: Derived) -> tuple[str, ...]:
+    """The suppliers for which a filter must not wait, even if it has declared them."""
+    return tuple(name for name, each in _streams(made, _excused) if each is not None)
+
+
+def absent_devices(root: Root) -> dict[str, Device]:
+    present = {each.supplier for each in root.outlets.values()} if root.devices else ()
+    return {name: each for name, each in root.devices.items() if name not in present}
+
+
+def _streams(made: Derived, at_root: Callable[[Root, Derived], Streams]) -> Streams:
     for source in made.sources:
         if isinstance(source, Root):
-            yield from ((each.supplier, each) for each in source.outlets.values() if each.supplier)
+            yield from at_root(source, made)
         elif source.own_stream:
             yield source.own_stream, None
         else:
-            above = streams_into(source.entry)
+            above = _streams(source.entry, at_root)
             yield from ((source.prefix + n, each) for n, each in above if source.passes_on(n))
+
+
+def _feeding(root: Root, made: Derived) -> Streams:
+    outlets = root.outlets.values()
+    yield from ((e.supplier, e) for e in outlets if e.supplier and reaches(root, e, made))
+    yield from (each for each in absent_devices(root).items() if concerns(each[1].offer, made))
+
+
+def _excused(root: Root, made: Derived) -> Streams:
+    outlets = {each.supplier: each for each in root.outlets.values() if each.supplier}
+    yield from (each for each in outlets.items() if not reaches(root, each[1], made))
+    for name, each in (root.devices | root.retired).items():
+        if name not in outlets and not concerns(each.offer, made):
+            yield name, each
 
 
 def awaited_by(made: Derived) -> Iterator[str]:

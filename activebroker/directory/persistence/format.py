@@ -27,6 +27,7 @@ CHANNEL = "channel"
 CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
 SUBSCRIBER, ABSENT, RETURNED, SHARED = "subscriber", "absent", "returned", "shared"
 CUT = "cut"
+DEVICE = "device"  # a `Device`, by supplier
 STRETCHES, LOADED = "stretches", "loaded"  # of a filter that reads tables
 SOURCE, CURSOR = "source", "cursor"
 MEMBER, AUDIT = "member", "audit"  # of no channel: an `Invited` and an `AuditEntry`

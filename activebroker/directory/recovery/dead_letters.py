@@ -204,6 +204,8 @@ def _has_ended(graph: Graph, channel: Derived, supplier: str) -> bool:
     root = channel.root
     if isinstance(root, Junction) or root.outlet(supplier) is not None or supplier in root.absent:
         return False
+    if supplier in root.devices:
+        return False
     if supplier in root.former:
         return supplier in root.complete
     # It has left before a restart. A filter that saves its instances would have one for it.

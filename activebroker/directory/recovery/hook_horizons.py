@@ -24,12 +24,14 @@ def set_horizon(context: Context, channel: Derived) -> Change[None]:
         channel.recovery.horizon = Horizon(offsets, context.graph.stream(context.graph.new_id()))
 
 
-def extend_horizons(context: Context, root: Root, own: Outlet) -> Change[None]:
-    """A supplier continues with its stream. It may have been away when filters were recovered."""
+def extend_horizons(context: Context, root: Root, own: Outlet, backlog: int = 0) -> Change[None]:
+    """A supplier continues with its stream. It may have been away when filters were recovered.
+    They may have seen its spool's `backlog`."""
     for channel in list(context.graph.below(root)):
         horizon = channel.recovery.horizon
         if horizon.stream and own.supplier not in horizon.offsets:
             offsets = yield from _published(context, [own])
+            offsets = {name: (stream, seq + backlog) for name, (stream, seq) in offsets.items()}
             channel.recovery.horizon = Horizon(horizon.offsets | offsets, horizon.stream)
             for stage in channel.stages.values():
                 context.ask(stage.node, SetHorizon(stage.id, channel.recovery.horizon))

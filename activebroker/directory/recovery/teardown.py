@@ -24,6 +24,7 @@ from activebroker.directory.engine.supplier_notices import (
     trouble_notices,
 )
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers import devices
 from activebroker.directory.logs.replays import remind_no_more
 from activebroker.directory.logs.required_logs import log_notices, lost_logs
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
@@ -155,6 +156,7 @@ class Teardown:
             return
         yield from self._wiring.tidy([(own.node, CloseOutlet(own.id, finished=False))])
         self._graph.remove_outlet(channel, own.id)
+        devices.left(self._context, channel, supplier)
         if own.node in self._members and not own.drained:
             channel.left[own.id] = own
         self._retire(channel)

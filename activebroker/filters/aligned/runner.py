@@ -265,6 +265,9 @@ class AlignedRunner(FilterRunner):
         if gone := [each for each in facts.gone if aligner.may_leave(each)]:
             aligner.leave(gone, for_good=True)
         decided |= aligner.admit() or bool(gone)
+        if self._shared and (excused := [each for each in facts.excused if aligner.counts(each)]):
+            aligner.leave(excused)
+            decided = True
         if facts.flushes and aligner.first_waiting is not None:
             aligner.advance(None, flush=True)
             return True

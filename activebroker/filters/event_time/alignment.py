@@ -31,6 +31,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     idle: frozenset[str] | None = None  # silent ones that are known to be idle; None: all are
     quiet: float = 0.0  # seconds since anything came
     gone: tuple[str, ...] = ()  # suppliers that were lost, and have stayed away
+    excused: tuple[str, ...] = ()  # suppliers that send nothing until they are `reopened`
     flushes: bool = False  # release what waits, without a later watermark
     closing: bool = False  # no event will come any more
     by_supplier: bool = False  # no subscriber depends on the order between suppliers

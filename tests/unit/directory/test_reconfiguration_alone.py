@@ -48,7 +48,7 @@ class Bench(Fabric):
 
     def change(self, channel: str = "x.Late") -> None:
         body = Reconfigure(channel, envelope(LOW), "c", 5.0)
-        self.carry_out(reconfigure(self.context, self.wiring, body))
+        self.carry_out(reconfigure(self.context, self.wiring, None, body))
 
     def changes_with_a_checkpoint(self) -> bool:
         """The node has sent one, and the directory has taken it."""

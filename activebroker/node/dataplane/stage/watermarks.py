@@ -64,6 +64,7 @@ class TimeOrder(InputOrder):
         self._opened = dict(spec.input.suppliers)
         self._reopened = list(spec.input.suppliers if spec.input.repeats else ())
         self._gone: tuple[str, ...] = ()
+        self._excused = set(spec.input.excused)
         self._inbox, self._is_shared = inbox, spec.envelope is not None and spec.envelope.shared
         # One that is upgraded to be aligned learns its suppliers as a recovered one does.
         repeats = is_upgrade or (spec.input.repeats and not spec.input.logged)
@@ -106,6 +107,8 @@ class TimeOrder(InputOrder):
                 self._gone, self._news = self._gone + gone, True
             return
         self._opened |= order.opened
+        self._excused.difference_update(order.opened)
+        self._excused.update(order.excused)
         if not order.reviewed:
             self.heard(order.opened)
             self._reopened += order.opened
@@ -173,12 +176,13 @@ class TimeOrder(InputOrder):
             idle=idle,
             quiet=quiet,
             gone=self._gone if decides else (),
+            excused=tuple(sorted(self._excused)) if decides else (),
             flushes=self.flushes,
             closing=self.closing and decides,
             by_supplier=self.by_supplier,
         )
         self._opened, self._gone = {}, () if decides else self._gone
-        self._reopened = []
+        self._reopened, self._excused = [], set() if decides else self._excused
         self._news = self._saves = self._looks = False
         self.flushes &= not decides
         return facts

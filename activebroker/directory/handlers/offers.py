@@ -1,0 +1,55 @@
+"""Connects the suppliers that offers have kept from a subscriber, before it wants more."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from activebroker.directory.engine.announcements import announce, excuse
+from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Derived, Inlet, Root
+from activebroker.directory.model.offers import concerns, key_of, reaches
+from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.streams import absent_devices, excused_from
+from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.filters import Envelope
+
+
+def connect(
+    context: Context,
+    placement: SupplierPlacement,
+    root: Root,
+    subscriber: Inlet | Derived,
+    outlets: Iterable[Outlet],
+) -> Change[None]:
+    """Let these suppliers serve a subscriber for as long as they are open."""
+    offering = [each for each in outlets if each.offer]
+    new = {e.supplier or "": e.stream for e in offering if not reaches(root, e, subscriber)}
+    for outlet in offering:
+        outlet.admitted[key_of(subscriber)] = None
+    if new and isinstance(subscriber, Derived):
+        yield from announce(context, [subscriber], new)
+    if offering:  # even if none is new: an earlier attempt may have failed
+        yield from placement.connect(root)
+
+
+def before_change(
+    context: Context, placement: SupplierPlacement, head: Derived, envelope: Envelope
+) -> Change[None]:
+    """A filter is about to get another envelope."""
+    if not isinstance(root := head.parent, Root):
+        return
+    outlets = root.outlets.values()
+    wanted = (e for e in outlets if concerns(e.offer, head) or concerns(e.offer, head, envelope))
+    yield from connect(context, placement, root, head, wanted)
+    awaited = {
+        name: each.stream
+        for name, each in absent_devices(root).items()
+        if not concerns(each.offer, head) and concerns(each.offer, head, envelope)
+    }
+    yield from announce(context, [head], awaited)
+
+
+def after_change(context: Context, head: Derived) -> None:
+    if head.next is None:
+        excuse(context, [head], excused_from(head))

@@ -1,0 +1,109 @@
+"""Offers: what a supplier promises of all its events.
+
+An offer is written and read as a right is, and travels as JSON: a list of alternatives, each a
+condition with the fingerprint of the supplier's event type. The empty string promises nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from activebroker.core.errors import AccessDenied, EventRefused, InvalidOption
+from activebroker.events import JSON, Batch, EventType, TypeDescription, schema_of
+from activebroker.matching.assumptions import contradicts
+from activebroker.matching.interest import EFFORT, Interest
+from activebroker.matching.rights import bound, described, rows_within
+from predicate_extract import Predicate
+from predicate_extract.algebra.solver import HOLDS, MATCHES, Solver
+from predicate_extract.backends.compiled import compiled
+
+NOTHING = "[]"  # overlaps no predicate
+MOST_ALTERNATIVES = 16
+
+
+class Offer:
+    """Checks the events of a supplier. Raises InvalidOption."""
+
+    def __init__(self, condition: Predicate | str, type: EventType) -> None:
+        self._text = str(condition)
+        try:
+            if not isinstance(condition, Predicate | str):
+                raise InvalidOption("It is neither a string nor a Predicate.")
+            self._holds = compiled(bound(self._text, type.fingerprint, type.schema))
+        except (AccessDenied, InvalidOption) as error:
+            why = str(error).replace("for where", "for offers").replace("A right", "An offer")
+            raise InvalidOption(f"offers={condition!r} does not fit {type.name}: {why}") from None
+        self.json = msgspec.json.encode([(self._text, type.fingerprint)]).decode()
+
+    def holds(self, content: Any) -> bool:
+        with suppress(Exception):
+            return bool(self._holds(content, None))
+        return False
+
+    def check(self, content: Any) -> None:
+        if not self.holds(content):
+            raise self._refusal("The event")
+
+    def check_batches(self, batches: Iterable[Batch]) -> None:
+        before = 0
+        for batch in batches:
+            if len(inside := rows_within(batch, self._text)) < len(batch):
+                row = np.setdiff1d(np.arange(len(batch)), inside)[0]
+                raise self._refusal(f"Row {before + row} of the batch")
+            before += len(batch)
+
+    def _refusal(self, what: str) -> EventRefused:
+        return EventRefused(
+            f"{what} is outside its supplier's offer: {self._text} is false for it, or raises. "
+            "Publish it with another supplier, or open this one with a wider offers=."
+        )
+
+
+def overlaps(offer: str, interest: Interest, versions: Iterable[TypeDescription]) -> bool:
+    """False only if the interest's own predicate is false, without an error, for all events of an
+    offer. `versions` are those of the channel's type."""
+    if (alternatives := _alternatives(offer)) is None:
+        return True
+    types = {each.fingerprint: each for each in versions}
+    return any(_overlaps(text, types.get(key), interest) for text, key in alternatives)
+
+
+def either(one: str, other: str) -> str:
+    """The offer that has the events of both."""
+    first, second = _alternatives(one), _alternatives(other)
+    if first is None or second is None:
+        return ""
+    both = list(dict.fromkeys(first + second))
+    return msgspec.json.encode(both).decode() if len(both) <= MOST_ALTERNATIVES else ""
+
+
+def text_of(offer: str) -> str:
+    """For users."""
+    return " OR ".join(dict(_alternatives(offer) or ()))
+
+
+@lru_cache(maxsize=1 << 14)
+def _alternatives(offer: str) -> tuple[tuple[str, str], ...] | None:
+    try:
+        found = msgspec.json.decode(offer, type=tuple[tuple[str, str], ...])
+    except msgspec.DecodeError:
+        return None
+    return found if len(found) <= MOST_ALTERNATIVES else None
+
+
+@lru_cache(maxsize=1 << 16)
+def _overlaps(text: str, type: TypeDescription | None, interest: Interest) -> bool:
+    wanted = interest.predicate
+    if type is None or wanted is None or isinstance(offered := described(text, type), str):
+        return True
+    if contradicts(schema := schema_of(type), interest.assumes):
+        return True
+    is_json = type.fingerprint == JSON.fingerprint
+    solver = Solver([offered, wanted], None if is_json else schema, EFFORT)
+    return solver.possible((offered, HOLDS), (wanted, MATCHES))
