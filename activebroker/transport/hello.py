@@ -8,8 +8,10 @@ all releases, so that each can tell the user that the other end has another.
 from __future__ import annotations
 
 import socket
+import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 import msgspec
 import zmq
@@ -44,6 +46,7 @@ REFUSED = (
     | zmq.Event.HANDSHAKE_FAILED_NO_DETAIL
 )
 HANDSHAKEN = zmq.Event.HANDSHAKE_SUCCEEDED
+CALL_BACK_TIMEOUT = 5.0  # seconds
 ATTEMPTS = 10  # that a node must refuse before it is the key
 AGAIN = 20  # milliseconds between them
 GREETING = b"\xff"  # the first byte that ZeroMQ sends, to anybody (its RFC 23)
@@ -88,6 +91,20 @@ class Invitation(msgspec.Struct, frozen=True, array_like=True, tag=True):
     entrances: str  # addresses, with commas between them
 
 
+class CallBack(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """From a broker that wants to know whether it can be dialled: send this to its address."""
+
+    address: str
+    invitation: Invitation
+
+    def start(self, key: str) -> None:
+        def call() -> None:
+            with suppress(ActiveBrokerError):
+                probe(self.address, key, CALL_BACK_TIMEOUT, self.invitation)
+
+        threading.Thread(target=call, name="activebroker call back", daemon=True).start()
+
+
 class Version(msgspec.Struct, frozen=True):
     """The defaults stand for the releases that do not say theirs."""
 
@@ -125,7 +142,7 @@ def answer(hello: Hello) -> bytes:
 
 
 def probe(
-    address: str, key: str, patience: float, claim: Claim | Invitation | None = None
+    address: str, key: str, patience: float, claim: Claim | Invitation | CallBack | None = None
 ) -> Hello:
     """Ask the node at `address` who it is; and for the name that one will bear, or invite it.
 

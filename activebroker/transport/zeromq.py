@@ -36,6 +36,7 @@ from activebroker.transport.dialler import NAME_PLEASE, Dialler
 from activebroker.transport.gate import Gate
 from activebroker.transport.hello import (
     WHO_ARE_YOU,
+    CallBack,
     Claim,
     Hello,
     Invitation,
@@ -417,11 +418,14 @@ class ZeroMQTransport:
                 self._complaints.say("protocol", what)
                 told(flatten(error)[:2])
                 return
-            match decoding.decode(asks, type=Claim | Invitation):
+            match decoding.decode(asks, type=Claim | Invitation | CallBack):
                 case _ if self.identities.is_invited:
                     pass
                 case Claim() as claim if key is None or len(asks) <= KNOCK_BYTES:
                     self.claimed(msgspec.structs.replace(claim, key=key or ""), told)
+                case CallBack() as call if key is None:
+                    call.start(self._key)
+                    told(None)
                 case Invitation() as invitation if key is None:
                     self.invitation = invitation
                     told(None)

@@ -1,17 +1,14 @@
-"""Two processes that cannot be dialled do not reach each other, and are told so."""
+"""Two processes that cannot be dialled exchange events through their broker."""
 
 from __future__ import annotations
 
-import pytest
-
 import activebroker as ab
-from activebroker.core.errors import Unreachable
 from activebroker.fabric import serve
 
 PATIENCE = 30.0
 
 
-def test_two_that_dial_out_only_need_a_broker_between() -> None:
+def test_two_that_dial_out_only_meet_at_the_broker() -> None:
     key = ab.generate_key()
     broker = serve("atlanta", "tcp://127.0.0.1:*", key)
     address = broker.transport.address
@@ -23,17 +20,15 @@ def test_two_that_dial_out_only_need_a_broker_between() -> None:
         ):
             readings = meter.channel("readings", object)
             supplier = readings.supplier("first")
-            with pytest.raises(Unreachable, match="'meter' and 'viewer' dial out only"):
-                viewer.channel("readings").subscribe()
+            direct = viewer.channel("readings").subscribe(timeout=PATIENCE)
             passed = readings.derive(lambda number: number > 0, at="atlanta", name="passed")
-            with pytest.raises(Unreachable, match="dial out only"):
-                viewer.channel("readings").derive(lambda number: number > 0, at="consumer")
             with viewer.channel("passed").subscribe(timeout=PATIENCE) as events:
                 supplier.publish(1)
                 assert next(iter(events)).content == 1
-                with pytest.raises(Unreachable, match="dial out only"):
-                    passed.move(to="supplier")
+                passed.move(to="supplier")
                 supplier.publish(2)
                 assert next(iter(events)).content == 2
+            assert next(iter(direct)).content == 1
+            assert viewer.status()["nodes"]["meter"]["links"]["viewer"]["through"] == "atlanta"
     finally:
         broker.stop()

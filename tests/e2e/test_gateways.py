@@ -9,7 +9,7 @@ from itertools import islice
 import pytest
 
 import activebroker as ab
-from activebroker.core.errors import NameTaken
+from activebroker.core.errors import AccessDenied, InvalidOption, NameTaken
 from activebroker.fabric import serve
 
 ANY_PORT = "tcp://127.0.0.1:*"
@@ -50,6 +50,7 @@ def passes(supplier, events, *contents):
     return tuple(each.content for each in islice(events, len(contents))) == contents
 
 
+@pytest.mark.slow(sample=2)
 @pytest.mark.parametrize("replicated", [True, False])
 def test_all_between_sites_takes_the_gateways_connections(sites, replicated):
     hub = sites.broker("hub", replicated=replicated, compression=True)
@@ -70,3 +71,33 @@ def test_all_between_sites_takes_the_gateways_connections(sites, replicated):
     assert not hub.member("oslo").replica
     with pytest.raises(NameTaken):
         sites.program("pump", "rome")
+
+
+def test_a_member_joins_through_a_gateway_until_its_token_is_revoked(sites):
+    sites.broker("hub")
+    sites.gateway("oslo")
+    desk = sites.program("desk", "hub", listen=False)
+    notes = desk.channel("notes", ab.Json)
+    token = desk.invite("acme", role="publish", channels="notes")
+    pump = sites.program("pump", "oslo", token)
+    with notes.subscribe(timeout=PATIENCE) as events:
+        assert passes(pump.channel("notes").supplier(), events, {"n": 1})
+    with pytest.raises(AccessDenied):
+        pump.channel("notes").subscribe()
+    pump.close()
+    desk.revoke("acme")
+    with pytest.raises(AccessDenied):
+        sites.program("valve", "oslo", token)
+
+
+def test_a_gateway_needs_a_hub_outside_any_site(sites):
+    with pytest.raises(InvalidOption, match="--join"):
+        sites.broker("oslo", gateway=True)
+    sites.broker("hub")
+    sites.gateway("oslo")
+    with pytest.raises(InvalidOption, match="'oslo' is a gateway"):
+        sites.broker("deck", "oslo", gateway=True)
+    deck = sites.broker("deck", "oslo")
+    assert not deck.member("deck").replica
+    sites.program("pump", "deck")
+    assert sites.brokers["hub"].member("pump").via == "oslo"

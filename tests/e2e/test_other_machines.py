@@ -13,7 +13,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from brokers_for_tests import until
 from processes_for_tests import Program, Programs
 
 import activebroker as ab
@@ -63,8 +62,6 @@ with trades.supplier("NYSE") as nyse:
     for line in sys.stdin:
         nyse.publish_batch([Trade("IBM", float(price)) for price in range(200)])
 """
-
-BOTH = "supplier = trades.supplier()\n"
 
 CONSUMER = """
 try:
@@ -216,20 +213,30 @@ def test_a_program_that_cannot_be_dialled_is_reached_by_its_own_connection(machi
     assert flows(supplier, consumer)
 
 
-def test_two_programs_that_do_not_reach_each_other_are_named(machines):
+def test_two_programs_that_do_not_reach_each_other_go_through_the_broker(machines):
     a = machines.broker("a", f"tcp://{machines.public('a')}:7400")
     listen = {host: f"tcp://{machines.private(host)}:7500" for host in "bc"}
-    both = {
-        host: machines.connect(host, a, BOTH + CONSUMER, name=host, listen=at, reconnect=False)
-        for host, at in listen.items()
-    }
-    until(lambda: not all(each.runs for each in both.values()), "one of them is expelled")
-    for host, other in ("bc", "cb"):
-        expelled = not both[host].runs
-        both[host].kill()
-        _, said, logged = both[host].finish()
-        assert f"Cannot reach {other!r} at {listen[other]}" in logged
-        assert not expelled or f"never reached {other!r} at {listen[other]}" in said
+    supplier = machines.connect("b", a, SUPPLIER, listen=listen["b"], reconnect=False)
+    ready(supplier)
+    consumer = machines.connect("c", a, CONSUMER, listen=listen["c"], reconnect=False)
+    ready(consumer)
+    assert flows(supplier, consumer)
+
+
+def test_brokers_that_listen_only_inside_their_sites_are_gateways(machines):
+    a = machines.broker("a", f"tcp://{machines.public('a')}:7400")
+    for host in "bc":  # both sites have the same addresses
+        machines.ip(host, "addr", "add", "192.168.77.1/32", "dev", "lo")
+    inside, own = "tcp://192.168.77.1:7400", "tcp://192.168.77.1:7500"
+    machines.broker("b", inside, "--join", a, "--zone", "oslo")
+    machines.broker("c", inside, "--join", a, "--zone", "rome", "--no-listen")
+    machines.broker("d", f"tcp://{machines.public('d')}:7400", "--join", a, "--zone", "bonn")
+    supplier = machines.connect("b", inside, SUPPLIER, listen=own, reconnect=False)
+    ready(supplier)
+    sites = 'say(*sorted(each["site"] for each in fabric.status()["members"] if each["site"]))'
+    consumer = machines.connect("c", inside, sites + CONSUMER, listen=own, reconnect=False)
+    assert [consumer.line() for _ in range(3)] == [own, "b b c c", "ready"]
+    assert flows(supplier, consumer)
 
 
 def test_a_network_with_ipv6_only(machines):

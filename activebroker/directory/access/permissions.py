@@ -218,7 +218,7 @@ class _Check:
         if isinstance(body, Join):
             if (joining := body.member).name != self._caller:
                 raise self._no(f"act in the name of {joining.name!r}")
-            if joining.is_broker or joining.replica or joining.data is not None:
+            if joining.is_broker or joining.gateway or joining.replica or joining.data is not None:
                 raise self._no("be a broker of the fabric", "That needs the fabric's key.")
             if joining.is_guest and all(role != BROKER for role, _ in self._invited.roles):
                 raise self._no("be a broker", "That needs the role broker, or the fabric's key.")

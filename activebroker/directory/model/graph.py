@@ -344,12 +344,6 @@ class Graph:
                 if lacks and reaches(channel, own, inlet):
                     yield self.serving(channel, own, inlet), inlet
 
-    def through(self, channel: Derived) -> list[tuple[str, str]]:
-        """The flows that are missing into and out of a derived channel's filter, as (from, to)
-        nodes."""
-        into = self.missing(channel.parent, self.feeding_inlets(channel))
-        return [(outlet.node, inlet.node) for outlet, inlet in [*into, *self.missing(channel)]]
-
     def unserved(self, child: Derived) -> list[str]:
         """The nodes with outlets of the parent that feed no stage of `child` yet."""
         linked = self._linked(child.name)

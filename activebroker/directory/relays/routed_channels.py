@@ -221,7 +221,7 @@ class Routing:
         clients = Counter(homes.values())
         for each in members.values() if brokers else ():
             if each.name not in homes:
-                choice = _near(brokers, each.zone)
+                choice = _near(brokers, each)
                 home = min(choice, key=lambda name: (clients[name], self._context.is_vital(name)))
                 homes[each.name] = home
                 clients[home] += 1
@@ -237,7 +237,7 @@ class Routing:
             its = [each.suppliers + each.subscriptions for each in others if each.router == router]
             return sum(its), len(its), router != self.homes.get(member.name)
 
-        return min(_near(brokers, member.zone), key=load)
+        return min(_near(brokers, member), key=load)
 
     def _clients(self, root: Root) -> dict[str, tuple[bool, bool]]:
         """By broker: whether it has suppliers, and subscribers."""
@@ -261,6 +261,10 @@ def _audience(root: Root) -> Audience | None:
     return Audience(len({each.node for each in inlets}), selects) if inlets else None
 
 
-def _near(brokers: list[Member], zone: str) -> list[str]:
-    """The brokers of a zone; all, if it has none."""
+def _near(brokers: list[Member], member: Member) -> list[str]:
+    """The brokers of its site, else those outside sites; of these, those of its zone, if any."""
+    inside, outside = ([e for e in brokers if e.site == site] for site in (member.site, ""))
+    zone = member.zone
+    behind = [each for each in brokers if member.via and each.zone == zone]
+    brokers = inside or behind or outside or brokers
     return [each.name for each in brokers if each.zone == zone] or [each.name for each in brokers]

@@ -136,4 +136,5 @@ class Trees:
         load = Counter(each.at for each in self._graph.relays.values())
         named = (each for each in free if tree.brokers is None or each in tree.brokers)
         spare = sorted(named, key=lambda each: (self._context.is_vital(each), load[each]))
+        spare.sort(key=lambda each: bool(self._context.members[each].site))
         return spare if tree.most is None else spare[: max(0, tree.most - len(used))]

@@ -7,6 +7,8 @@ it to a broker, which then says its own.
 from __future__ import annotations
 
 import logging
+import secrets
+import time
 
 from activebroker.core.errors import (
     AccessDenied,
@@ -16,10 +18,10 @@ from activebroker.core.errors import (
     ProtocolError,
     Unreachable,
 )
-from activebroker.core.timeouts import ADVERTISED_ADDRESS_TIMEOUT
+from activebroker.core.timeouts import ADVERTISED_ADDRESS_TIMEOUT, CONNECT_TIMEOUT
 from activebroker.fabric.broker.fabric_key import is_loopback
 from activebroker.protocol.specs import REGISTRAR
-from activebroker.transport import Hello, host_of, probe
+from activebroker.transport import Hello, Invitation, ZeroMQTransport, host_of, probe
 from activebroker.transport.addresses import (
     address_of,
     ip_of,
@@ -28,6 +30,7 @@ from activebroker.transport.addresses import (
     resolve,
     source_for,
 )
+from activebroker.transport.hello import CALL_BACK_TIMEOUT, CallBack
 
 log = logging.getLogger(__name__)
 OUTSIDE = ("2001:db8::1", "192.0.2.1")  # reserved for examples: only a default route leads there
@@ -124,6 +127,25 @@ def check_advertised(address: str, hello: Hello, key: str, patience: float) -> N
         cause=Cause.ADVERTISED,
         address=advertises,
     ) from cause
+
+
+def is_dialled(transport: ZeroMQTransport, hub: str, key: str) -> bool:
+    """Whether the broker at `hub` reaches a transport that no node uses yet. Raises as `probe`
+    does, and then closes the transport."""
+    call = CallBack(transport.address or "", Invitation(secrets.token_hex(8)))
+    if is_loopback(call.address) and is_loopback(hub):
+        return True
+    transport.hello = None  # nobody may join here yet
+    try:
+        probe(hub, key, CONNECT_TIMEOUT, call)
+        end = time.monotonic() + CALL_BACK_TIMEOUT
+        while transport.invitation != call.invitation and (left := end - time.monotonic()) > 0:
+            transport.receive(left)
+    except BaseException:
+        transport.close()
+        raise
+    came, transport.invitation = transport.invitation, None
+    return came == call.invitation
 
 
 def _is_wildcard(host: str) -> bool:

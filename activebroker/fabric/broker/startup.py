@@ -31,6 +31,7 @@ from activebroker.fabric.broker.endpoints import (
     check_advertised,
     check_listening,
     facing,
+    is_dialled,
 )
 from activebroker.fabric.broker.fabric_key import guest_of, signing_key
 from activebroker.filters import Envelope, Payload, Runner
@@ -114,7 +115,8 @@ def serve(
     `[limits]`; see docs/operate/resources.md. `compression`: see `connect`.
 
     A `gateway` is dialled only from inside its site, and carries all traffic of the processes that
-    join at its address; see docs/guide/devices.md.
+    join at its address; see docs/guide/devices.md. By default a broker is one if it has a `zone`
+    and no `data`, and the broker that it joins cannot dial it.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
@@ -232,6 +234,9 @@ def join_fabric(
     if listen:
         advertise = advertise or advertised(listen, contact.address)
     transport = ZeroMQTransport(name, key, listen or None, own, advertise, compression)
+    may_be_hidden = gateway is None and zone and not (again or contact.gateway)
+    if may_be_hidden and (gateway := not is_dialled(transport, hello.directory_address, key)):
+        log.warning("The hub cannot dial %s: this is the gateway of %r.", transport.address, zone)
     member = Member(
         name,
         transport.address,

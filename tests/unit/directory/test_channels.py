@@ -17,9 +17,9 @@ from activebroker.core.errors import (
     DeadlineExceeded,
     InvalidFilter,
     NameTaken,
+    ProtocolError,
     UnknownChannel,
     UnknownPlace,
-    Unreachable,
 )
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.model.channels import Root
@@ -168,15 +168,15 @@ def test_a_supplier_whose_node_does_not_answer_is_none(bench: Bench) -> None:
 
 
 def test_a_supplier_that_a_filter_cannot_reach_is_none(bench: Bench) -> None:
-    bench.dials_out_only("b1", "c")
-    with pytest.raises(Unreachable, match="dial out only"):
+    bench.replies["c", OpenFlow] = ProtocolError("no way")
+    with pytest.raises(ProtocolError, match="no way"):
         bench.ask(OpenSupplier("x", "B", "c"))
     assert type(bench.asked[-1][1]) is CloseOutlet
     assert list(bench.trade.x.outlets) == [bench.trade.own.id]
 
 
 def test_a_subscription_that_cannot_be_served_is_none(bench: Bench) -> None:
-    bench.dials_out_only("a", "c")
-    with pytest.raises(Unreachable, match="dial out only"):
+    bench.replies["a", OpenFlow] = ProtocolError("no way")
+    with pytest.raises(ProtocolError, match="no way"):
         bench.ask(Subscribe("x", "c", 902))
-    assert 902 not in bench.trade.x.inlets and bench.asked == []
+    assert 902 not in bench.trade.x.inlets

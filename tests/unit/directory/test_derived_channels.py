@@ -6,7 +6,7 @@ import pytest
 from outside_for_tests import Fabric
 from picture_for_tests import LOW, Trade, envelope
 
-from activebroker.core.errors import NameTaken, PayloadRefused, Unreachable
+from activebroker.core.errors import NameTaken, PayloadRefused, ProtocolError
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.derivation import Orphaned
 from activebroker.directory.model.parts import SUPPLIER
@@ -109,10 +109,10 @@ def test_a_filter_that_its_suppliers_cannot_run_is_derived_all_the_same(bench: B
 
 
 def test_a_filter_that_nothing_reaches_is_taken_away(bench: Bench) -> None:
-    bench.dials_out_only("a", "b2")
-    with pytest.raises(Unreachable, match="dial out only"):
+    bench.replies["a", OpenFlow] = ProtocolError("no way")
+    with pytest.raises(ProtocolError, match="no way"):
         bench.derive("x.New", at="b2")
-    assert [(node, type(body)) for node, body in bench.asked] == [("b2", Deploy), ("b2", Undeploy)]
+    assert [type(body) for node, body in bench.asked if node == "b2"] == [Deploy, Undeploy]
     assert "x.New" not in bench.graph.channels
 
 

@@ -13,7 +13,6 @@ from activebroker.core.errors import (
     MoveRefused,
     UnknownChannel,
     UnknownPlace,
-    Unreachable,
 )
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.protocol.orders import ReportNode
@@ -108,16 +107,6 @@ def test_a_fan_out_is_handed_over_once(fabric: Fabric, trade: Trade) -> None:
     trade.offload("b2")
     with pytest.raises(MoveRefused, match=r"to 'b2' already"):
         ask(fabric, offload("b1"))
-
-
-def test_two_that_dial_out_only_cannot_meet(fabric: Fabric, trade: Trade) -> None:
-    fabric.dials_out_only("b2", "c")
-    with pytest.raises(Unreachable, match=r"neither reaches the other"):
-        ask(fabric, move("b2"))
-    fabric.dials_out_only("a")
-    with pytest.raises(Unreachable, match=r"neither reaches the other"):
-        ask(fabric, offload("b2"))
-    assert fabric.told == [] and fabric.queue.under_way() == []
 
 
 # --- nothing to do ------------------------------------------------------------------------------

@@ -149,11 +149,11 @@ def test_a_place_that_does_not_answer_is_as_one_that_cannot_run_it(bench: Bench)
     assert bench.places() == ["b1"]
 
 
-def test_a_place_that_suppliers_cannot_reach_is_none(bench: Bench) -> None:
+def test_a_place_that_suppliers_cannot_dial_is_one(bench: Bench) -> None:
     bench.refuses("a")
     bench.dials_out_only("a", "b2")
     bench.connect()
-    assert bench.places() == ["b1"]
+    assert bench.places() == ["b2"]
 
 
 def test_who_is_lost_meanwhile_has_no_part_in_it(bench: Bench) -> None:

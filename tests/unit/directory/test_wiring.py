@@ -73,20 +73,11 @@ def test_a_source_that_is_lost_meanwhile_is_no_fault_of_the_subscriber(
     assert len(fabric.graph.into(inlet.id)) == 1, "it goes with its supplier"
 
 
-def test_two_that_dial_out_only_are_not_connected(fabric: Fabric, trade: Trade) -> None:
+def test_two_that_dial_out_only_are_connected(fabric: Fabric, trade: Trade) -> None:
     fabric.dials_out_only("a", "c")
     inlet = trade.subscribe(902, "c", trade.x)
-    with pytest.raises(Unreachable, match="put a filter at a broker between"):
-        fabric.carry_out(fabric.wiring.connect(trade.x))
-    assert fabric.asked == [] and fabric.graph.into(inlet.id) == []
-
-
-@pytest.mark.parametrize("pair", [("a", "b1"), ("b1", "a"), ("a", "a"), ("a", "gone")])
-def test_who_is_beside_a_broker_dialling_out_is_enough(
-    fabric: Fabric, pair: tuple[str, str]
-) -> None:
-    fabric.dials_out_only("a", "c")
-    fabric.wiring.check([pair])
+    fabric.carry_out(fabric.wiring.connect(trade.x))
+    assert len(fabric.graph.into(inlet.id)) == 1
 
 
 def test_who_cannot_be_dialled_dials(fabric: Fabric) -> None:
