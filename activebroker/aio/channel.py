@@ -61,6 +61,7 @@ class Channel(Wrapper[blocking.Channel[T]]):
     positions = awaited(blocking.Channel.positions)
     reset_group = awaited(blocking.Channel.reset_group)
     delete_group = awaited(blocking.Channel.delete_group)
+    forget_device = awaited(blocking.Channel.forget_device)
     shared = awaited(blocking.Channel.shared)
     close = awaited(blocking.Channel.close)
     upgrade = awaited(blocking.Channel.upgrade)
@@ -77,7 +78,11 @@ class Channel(Wrapper[blocking.Channel[T]]):
             **options: Unpack[TableOptions],
         ) -> TableHandle[T]: ...
         def supplier(
-            self, name: str | None = None, *, keep: bool = False
+            self,
+            name: str | None = None,
+            *,
+            keep: bool = False,
+            offers: Predicate | str | None = None,
         ) -> Opening[Supplier[T]]: ...
         @overload
         async def derive(

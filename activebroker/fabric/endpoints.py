@@ -9,7 +9,7 @@ from typing import Any, Generic
 from msgspec import structs
 
 from activebroker.core.combinations import Feature, check
-from activebroker.core.errors import InvalidOption, InvalidSubscription
+from activebroker.core.errors import InvalidOption, InvalidSubscription, check_text
 from activebroker.core.generics import T
 from activebroker.core.timeouts import PUBLISH_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import Event, EventType
@@ -25,7 +25,9 @@ from activebroker.fabric.spooled_supplier import SpooledSupplier
 from activebroker.fabric.subscription import NamedSubscription, Subscription
 from activebroker.fabric.supplier import Supplier, check_keep
 from activebroker.io import Sink, Source
+from activebroker.matching.offers import Offer
 from activebroker.node.group_member import EVERY, Options
+from activebroker.protocol.devices import ForgetDevice
 from activebroker.protocol.requests import (
     OpenSupplier,
     Subscribe,
@@ -49,31 +51,50 @@ class Endpoints(Generic[T]):
         """A subscription derives the channel to which it switches."""
         raise NotImplementedError
 
-    def supplier(self, name: str | None = None, *, keep: bool = False) -> Supplier[T]:
+    def supplier(
+        self, name: str | None = None, *, keep: bool = False, offers: Predicate | str | None = None
+    ) -> Supplier[T]:
         """Open a supplier, to publish events to this channel.
 
         With `keep`, closing the supplier does not end its stream, not even at the end of a `with`
         block or of the process: filters at brokers keep their state for the next supplier with this
         `name`.
 
+        `offers` is a condition that all its events satisfy, such as "region = 'eu'"; `publish`
+        refuses others. Filters and subscriptions whose predicates exclude it are not connected to
+        this supplier, and their watermarks do not wait for it.
+
         Raises NameTaken, Closed, InvalidOption, or, on a derived channel, InvalidFilter.
         """
         check_keep(keep)
         if keep and not name:
             raise InvalidOption("A supplier that is kept needs a name: supplier(name, keep=True).")
+        offer = None if offers is None else Offer(offers, self.type)
         if isinstance(membership := self._membership, SpooledMembership) and self.parent is None:
-            spooled = membership.open_lane(self.name, name, self.type, offer="")
+            spooled = membership.open_lane(self.name, name, self.type, offer.json if offer else "")
+            spooled.restrict(offer)
             spooled.keep = keep
             return SpooledSupplier(membership, self.name, spooled.supplier, spooled)
         buffer = PublishBuffer(self.name, name or self._membership.new_name(), self.type)
         buffer.keep = keep
-        return self._supply(buffer)
+        buffer.restrict(offer)
+        return self._supply(buffer, offer.json if offer else "")
 
-    def _supply(self, buffer: PublishBuffer) -> Supplier:
+    def forget_device(self, supplier: str) -> None:
+        """Stop waiting for a supplier with a spool that is away, and free its name.
+
+        Watermarks advance without it. If it returns, its events are delivered, and may be late.
+
+        Raises InvalidOption unless the channel has such an absent device.
+        """
+        check_text(supplier, "supplier")
+        self._membership.request(ForgetDevice(self.name, supplier))
+
+    def _supply(self, buffer: PublishBuffer, offer: str = "") -> Supplier:
         membership, name = self._membership, buffer.supplier
 
         def open_supplier() -> Supplier:
-            opening = OpenSupplier(self.name, name, membership.node, buffer.stream)
+            opening = OpenSupplier(self.name, name, membership.node, buffer.stream, offer=offer)
             membership.publish_to(membership.request(opening), buffer)
             return membership.objects.remember(Supplier(membership, self.name, name, buffer))
 

@@ -83,6 +83,11 @@ MEANINGS = {
     "connector_records_total": "Records that a source has read, or a sink has written.",
     "connector_failed_records_total": "Bad records of a source, or events that a sink refused.",
     "connector_lag_records": "Records that a source has yet to read, if it knows.",
+    "devices": "Suppliers with a spool, open or absent.",
+    "absent_devices": "Suppliers with a spool that are away.",
+    "device_absence_seconds": "The longest absence of a device.",
+    "device_backlog_events": "Unacknowledged events in spools, as last reported.",
+    "device_dropped_events": "Events that full spools have dropped, as last reported.",
     "brokers": "Brokers in the fabric.",
     "programs": "Other processes in the fabric.",
     "silent_processes": "Processes that did not answer this scrape.",
@@ -164,6 +169,17 @@ def of_fabric(fabric: FabricTotals) -> Iterator[Metric]:
         yield family("data_writable", [({}, data.works)])
     yield from _of_groups(fabric)
     yield from _of_connectors(fabric)
+    yield from _of_devices(fabric)
+
+
+def _of_devices(fabric: FabricTotals) -> Iterator[Metric]:
+    worst = heapq.nlargest(MOST_NAMED, fabric.devices.items(), key=lambda each: each[1].absent)
+    rows = [({"channel": name}, each) for name, each in worst]
+    yield family("devices", ((labels, each.known) for labels, each in rows))
+    yield family("absent_devices", ((labels, each.absent) for labels, each in rows))
+    yield family("device_absence_seconds", ((labels, e.longest_absence) for labels, e in rows))
+    yield family("device_backlog_events", ((labels, each.backlog) for labels, each in rows))
+    yield family("device_dropped_events", ((labels, each.dropped) for labels, each in rows))
 
 
 def _of_groups(fabric: FabricTotals) -> Iterator[Metric]:

@@ -7,7 +7,6 @@ condition with the fingerprint of the supplier's event type. The empty string pr
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -42,9 +41,10 @@ class Offer:
         self.json = msgspec.json.encode([(self._text, type.fingerprint)]).decode()
 
     def holds(self, content: Any) -> bool:
-        with suppress(Exception):
-            return bool(self._holds(content, None))
-        return False
+        try:
+            return bool(self._holds(content))
+        except Exception:  # noqa: BLE001 - as `Predicate.evaluate`
+            return False
 
     def check(self, content: Any) -> None:
         if not self.holds(content):

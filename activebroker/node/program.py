@@ -116,6 +116,7 @@ class Program(Generic[S, P]):
         self._inner: set[str | None] = set()  # the channels that are or were above others
         self._wholes: dict[str, str] = {}  # by channel of partial results, the one that merges
         self._sources: dict[str, AddSource] = {}  # that run in this process
+        self._offers: dict[tuple[str, str], str] = {}  # by channel and supplier
         self._trees: dict[tuple[str, str], Distribute] = {}  # by channel and supplier
 
     def answered(self, body: CallBody, result: Any, error: ActiveBrokerError | None) -> None:
@@ -165,6 +166,9 @@ class Program(Generic[S, P]):
                 self._sources.pop(name, None)
             case OpenSupplier(channel, supplier):
                 self._trees.pop((channel, supplier), None)  # of an earlier one with this name
+                self._offers.pop((channel, supplier), None)
+                if body.offer:
+                    self._offers[channel, supplier] = body.offer
             case Distribute(channel, supplier):
                 self._trees[channel, supplier] = replace(body, again=True)
             case CloseChannel(name):
@@ -244,7 +248,8 @@ class Program(Generic[S, P]):
             if key not in self.suppliers:
                 continue  # it was closed meanwhile
             names = publisher.channel, publisher.supplier
-            outlet, error, _ = yield from _ask(OpenSupplier(*names, node.name, again=True), until)
+            opening = OpenSupplier(*names, node.name, again=True, offer=self._offers.get(names, ""))
+            outlet, error, _ = yield from _ask(opening, until)
             if error:
                 publisher.fail(error)
                 continue

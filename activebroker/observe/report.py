@@ -17,6 +17,7 @@ from activebroker.protocol.status import (
     ChannelStatus,
     ConnectorStatus,
     DataStatus,
+    DeviceStatus,
     EndedMove,
     GroupStatus,
     MemberStatus,
@@ -218,6 +219,7 @@ class Report(msgspec.Struct, frozen=True):
     connectors: list[ConnectorStatus] = []
     data: DataStatus | None = None
     waiting: dict[str, str] = {}  # by channel, why its filter runs nowhere
+    devices: list[DeviceStatus] = []
 
 
 def report(
@@ -264,6 +266,7 @@ def report(
         registrars=told.registrars,
         blocks=told.blocks,
         groups=told.groups,
+        devices=[device for each in told.channels for device in each.devices],
         connectors=told.connectors,
         data=told.data,
         waiting={each.name: each.waits for each in told.channels if each.waits},

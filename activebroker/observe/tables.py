@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import UTC, datetime
 
 from rich import box
 from rich.console import Group, RenderableType
@@ -21,9 +22,16 @@ from activebroker.observe.report import (
     Router,
 )
 from activebroker.protocol.specs import DIRECT
-from activebroker.protocol.status import ConnectorStatus, EndedMove, GroupStatus, Usage
+from activebroker.protocol.status import (
+    ConnectorStatus,
+    DeviceStatus,
+    EndedMove,
+    GroupStatus,
+    Usage,
+)
 
 RIGHT = ">"  # in front of the heading of a column of numbers
+MOST_DEVICES = 50
 
 
 def tables(report: Report) -> RenderableType:
@@ -58,6 +66,8 @@ def tables(report: Report) -> RenderableType:
     if readers := [each for each in report.derivations if each.tables]:
         causes = ((e.channel, e.stall or f"It fetches the rows of {e.tables}.") for e in readers)
         parts.append(_table("Waiting for tables", ("channel", "reason"), causes))
+    if report.devices:
+        parts.append(_devices(report.devices))
     if report.connectors:
         parts.append(_connectors(report.connectors))
     if failing := [(each.name, each.error) for each in report.connectors if each.error]:
@@ -131,6 +141,25 @@ def _channels(channels: list[Channel]) -> Table:
             for channel in channels
         ),
     )
+
+
+def _devices(devices: list[DeviceStatus]) -> Table:
+    absent = sum(each.absent_since is not None for each in devices)
+    more = " (--json lists all)" * (len(devices) > MOST_DEVICES)
+    first = sorted(devices, key=lambda each: each.absent_since is None)[:MOST_DEVICES]
+    return _table(
+        f"Devices: {absent:,} of {len(devices):,} absent{more}",
+        ("channel", "supplier", "offers", "absent since", ">last backlog", ">dropped"),
+        (
+            (e.channel, e.supplier, e.offers, since, _count(e.backlog), _count(e.dropped))
+            for e in first
+            for since in [_time(e.absent_since)]
+        ),
+    )
+
+
+def _time(seconds: float | None) -> str:
+    return "" if seconds is None else f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S}Z"
 
 
 def _instead(channels: list[Channel]) -> Table:

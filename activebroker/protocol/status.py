@@ -181,6 +181,18 @@ class SubscriptionStatus(msgspec.Struct, frozen=True, gc=False):
     right: str = ""  # of its member
 
 
+class DeviceStatus(msgspec.Struct, frozen=True, gc=False):
+    """A supplier with a spool. The numbers are those that it has reported last."""
+
+    channel: str
+    supplier: str
+    node: str
+    absent_since: float | None  # seconds since 1970; None while it is open
+    backlog: int
+    dropped: int
+    offers: str
+
+
 class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     """A channel. The fields of derived channels have their defaults in a root channel."""
 
@@ -217,6 +229,7 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     description: str = ""  # of a window or a pattern
     right: str = ""  # its filter is sent only the rows that this allows
     subscriptions: list[SubscriptionStatus] = []
+    devices: list[DeviceStatus] = []  # absent ones first, by the length of their absence
 
 
 class MoveStatus(msgspec.Struct, frozen=True):

@@ -127,6 +127,16 @@ class ReportTotals(Request, frozen=True):
     answer = NodeTotals
 
 
+class DeviceTotals(msgspec.Struct, frozen=True):
+    """Of one channel."""
+
+    known: int
+    absent: int
+    longest_absence: float  # seconds
+    backlog: float  # a sum of what devices say may not fit 64 bits
+    dropped: float
+
+
 class FabricTotals(msgspec.Struct, frozen=True):
     """What only the directory knows."""
 
@@ -143,6 +153,7 @@ class FabricTotals(msgspec.Struct, frozen=True):
     data: DataStatus | None
     groups: list[GroupStatus]
     connectors: list[ConnectorStatus]
+    devices: dict[str, DeviceTotals] = {}  # by channel
 
 
 class Totals(msgspec.Struct, frozen=True):

@@ -9,6 +9,7 @@ from contextlib import suppress
 from activebroker.core import decoding
 from activebroker.core.errors import LogDamaged, LogUnavailable, NameTaken
 from activebroker.events import EventType, TypeRegistry, describe
+from activebroker.matching.offers import either
 from activebroker.protocol.specs import Ordering
 from activebroker.spool.lane import LANES, Boundary, Lane, LaneRecord
 from activebroker.spool.options import Spool
@@ -63,8 +64,8 @@ class Lanes(dict[tuple[str, str], Lane]):
             )
         elif lane.type.fingerprint != type.fingerprint:
             lane.retype(type)
-        if lane.backlog and offer != lane.record.offer:
-            offer = ""  # the new one need not be true of the backlog
+        if lane.backlog or (self.options.keep_seconds and lane.log.first < lane.next):
+            offer = either(lane.record.offer, offer)  # the new one need not be true of those
         writer, lane.type = self.storage.id, type
         lane.store(type=describe(type), routing=routing, order=order, offer=offer, writer=writer)
         lane.is_open = lane.creates = True

@@ -42,7 +42,7 @@ def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> in
         whose = "with other credentials" if body.spool else "with a spool"
         raise NameTaken(
             f"Supplier {name!r} of channel {root.name!r} is a device {whose}, which is away. "
-            f"Choose another name, or give that one up: activebroker forget {root.name} {name}"
+            "Choose another name, or give that device up with `activebroker forget`."
         )
     if not body.spool:
         return new if body.stream is None else body.stream

@@ -18,6 +18,7 @@ from activebroker.directory.model.demand import fields_sent, wants, why_no_less
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Partitioned, Sequencer, Sink
 from activebroker.directory.model.tree_shapes import Branch
+from activebroker.directory.status.devices import device_rows
 from activebroker.directory.status.move_stories import Stories
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.members import ADMIN, ROLES, Invited
@@ -121,6 +122,7 @@ def view_of(context: Context, invited: Invited) -> Status:
             relays = [structs.replace(relay, wants=None) for relay in told.relays]
             told = structs.replace(told, relays=relays, subscriptions=[])
             shown = {field: getattr(told, field) for field in SHOWN}
+            shown["devices"] = [e for e in told.devices if member_of(e.node) == invited.name]
             is_whole = is_own or invited.may(ADMIN, name)
             channels.append(told if is_whole else ChannelStatus(**shown))
     return Status(members, channels, [], [], {each.name: NodeStatus() for each in members})
@@ -163,6 +165,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         relays=[_relay(graph, relay) for relay in graph.relays_of(channel)],
     )
     if isinstance(channel, Root):
+        told = structs.replace(told, devices=device_rows(channel))
         return structs.replace(told, routing=channel.routing, chosen=channel.chosen)
     runs_out = None if channel.orphaned is None else channel.orphaned.runs_out
     return structs.replace(

@@ -11,6 +11,7 @@ from activebroker.directory.handlers.membership import Membership
 from activebroker.directory.logs.consumer_groups import Groups, with_lag
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.status.connectors import Connectors
+from activebroker.directory.status.devices import device_totals
 from activebroker.directory.status.move_stories import Stories
 from activebroker.protocol.specs import REGISTRAR
 from activebroker.protocol.totals import FabricTotals, NodeTotals
@@ -35,6 +36,7 @@ class Summary:
         members = [each for name, each in self._context.members.items() if name != REGISTRAR]
         brokers = sum(each.is_broker for each in members)
         logs = {name: (e.first, e.next) for node in nodes.values() for name, e in node.logs.items()}
+        roots = (each for each in self._context.graph.roots if each.devices and not each.closed)
         return FabricTotals(
             brokers=brokers,
             programs=len(members) - brokers,
@@ -49,4 +51,5 @@ class Summary:
             data=None if self._copies is None else self._copies.status(),
             groups=with_lag(self._groups.rows(), logs),
             connectors=self._connectors.rows(nodes),
+            devices={each.name: device_totals(each, self._context.time) for each in roots},
         )

@@ -22,6 +22,7 @@ export function overviewTab(node) {
     h("div", edges.map((edge, n) => applied(node, edge, details?.own[n], details?.why))),
     isFilter && details && node.id === `channel ${node.channel}` && source(sourceOf(`${node.id} ${details.own} ${node.title}`, node.channel)),
     details && facts(node, edges, details),
+    details?.devices.length > 0 && section("Devices", table(details.devices.map(device))),
     h("div", details?.connectors.map(connector)),
   ];
 }
@@ -97,6 +98,11 @@ function facts(node, edges, details) {
     ["Waits for supplier", details.waits_for],
     ["Positions", details.log && `${whole(details.log[0])} to ${whole(details.log[1])}`],
   ]));
+}
+
+function device({ supplier, absent_since: since, backlog, dropped }) {
+  const presence = since === null ? "connected" : `absent since ${new Date(since * 1000).toLocaleString()}`;
+  return [supplier, `${presence}; last backlog ${whole(backlog)}, dropped ${whole(dropped)}`];
 }
 
 function connector({ kind, url, at, state: doing, error, guarantee, predicate: wanted, read, parsed, written, lag }) {

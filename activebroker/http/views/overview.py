@@ -49,6 +49,13 @@ class Connector(BaseModel):
     lag: int | None
 
 
+class Device(BaseModel):
+    supplier: str
+    absent_since: float | None = Field(description="Seconds since 1970; None while it is open.")
+    backlog: int = Field(description="Unacknowledged events in its spool, as last reported.")
+    dropped: int
+
+
 class Details(BaseModel):
     id: str
     at: str
@@ -65,6 +72,7 @@ class Details(BaseModel):
     waits_for: str = Field(description="The supplier that holds the watermark back.")
     log: tuple[int, int] | None = Field(description="Its first position, and its next.")
     connectors: list[Connector]
+    devices: list[Device] = Field(description="The first ones, absent before open.")
 
 
 class Overview(BaseModel):
@@ -98,6 +106,9 @@ def overview(topology: Topology, focus: str, interval: float) -> Overview:
         warnings.append(status.data.trouble)
     stages = (each for node in status.nodes.values() for each in node.stages)
     warnings += [each.stall for each in stages if each.stall][:3]
+    devices = (device for each in status.channels for device in each.devices)
+    absent = Counter(each.channel for each in devices if each.absent_since is not None)
+    warnings += [f"Absent devices of {name}: {count:,}." for name, count in absent.most_common(3)]
     moves: list[EndedMove | MoveStatus] = [*status.ended_moves, *status.moves[:LISTED]]
     vertex = topology.vertices.get(focus)
     return Overview(
@@ -179,4 +190,5 @@ def _details(vertex: Vertex) -> Details:
         waits_for=next((each.waits_for for each in stages if each.waits_for), ""),
         log=next((each.log for each in stages if each.log), None),
         connectors=[Connector(**asdict(each)) for each in vertex.connectors[:LISTED]],
+        devices=[Device(**asdict(each)) for each in channel.devices[:LISTED] if is_own],
     )

@@ -26,6 +26,7 @@ from activebroker.events import Batch, EventType, concat, encode, from_table
 from activebroker.events.small_batch import chained, in_columns, is_tick
 from activebroker.events.unnumbered import Unnumbered, numbered
 from activebroker.matching.chunk import rows_in
+from activebroker.matching.offers import Offer
 from activebroker.runtime.condition import Condition
 
 BATCH_ROWS = 8192  # single events that become one batch, unless more are `wanted`
@@ -84,6 +85,7 @@ class PublishBuffer:
         self._held_by = ""  # what it has returned since events were last taken
         self._type = type
         self._fits = type.fits
+        self._offer: Offer | None = None
         self._filled: Callable[[], None] = lambda: None
         self._told = False
         self._lock = threading.Lock()
@@ -124,6 +126,12 @@ class PublishBuffer:
         """Whether the node has taken everything."""
         return not self._parts
 
+    def restrict(self, offer: Offer | None) -> None:
+        """Refuse the events outside an offer."""
+        if offer is not None:
+            fits, holds = self._fits, offer.holds
+            self._offer, self._fits = offer, lambda content: fits(content) and holds(content)
+
     def put(self, content: Any, patience: float) -> None:
         """Add one event.
 
@@ -135,6 +143,8 @@ class PublishBuffer:
         if not self._fits(content):  # what fits as it is has exactly this type
             content = type_.check(content, self.channel)
             type_ = type_.concrete(content)
+            if self._offer is not None:
+                self._offer.check(content)
         now = time.time_ns()
         with self._lock:
             if self._closed is not None or self._refused or self._rows >= self._limit:
@@ -165,9 +175,12 @@ class PublishBuffer:
 
     def batches_of(self, rows: Any) -> list[Batch]:
         """Many events as batches for `put_batches`. Raises EventRefused."""
-        return from_table(
+        batches = from_table(
             self._type, rows, self.channel, self.supplier, self._next_seq, time.time_ns()
         )
+        if self._offer is not None:
+            self._offer.check_batches(batches)
+        return batches
 
     def put_batches(self, batches: list[Batch], patience: float) -> int:
         """Add all events of the batches or, with an error, none. So this waits for room only once,

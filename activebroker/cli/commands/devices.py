@@ -1,0 +1,23 @@
+"""`activebroker forget`: give up an absent device."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from activebroker.cli.support.session import Address, AsJson, Key, report_outcome, visit
+
+
+def forget(
+    address: Address,
+    channel: Annotated[str, typer.Argument(help="The channel to which the device publishes.")],
+    supplier: Annotated[str, typer.Argument(help="The name of its supplier.")],
+    key: Key = None,
+    as_json: AsJson = False,
+) -> None:
+    """Stop waiting for an absent device: watermarks advance without it."""
+    with visit("forget", address, key) as fabric:
+        fabric.channel(channel).forget_device(supplier)
+    outcome = {"channel": channel, "supplier": supplier}
+    report_outcome(f"Device {supplier} of {channel} is forgotten.", outcome, as_json)
