@@ -29,6 +29,9 @@ INVITATION_TIMEOUT = 5.0  # that a broker with a damaged directory waits for oth
 PING_TIMEOUT = 3.0  # for one answer to `activebroker ping`
 
 # Failure detection
+HEARTBEAT, LONGEST_HEARTBEAT = 1.0, 3600.0  # between the frames of an idle link: default, bound
+OVERDUE_TIMEOUT = 30.0  # with a longer heartbeat: for one that is due, or for an acknowledgement
+DISTANT_TIMEOUT = 5.0  # at least, for an answer over a link that may be slow
 LOST_AFTER = 10.0  # of silence before a peer is declared dead
 QUIET_AFTER = 1.5  # of silence before a peer is probed; more than a heartbeat interval
 MAJORITY_TIMEOUT = 600.0  # that a voter waits for a majority

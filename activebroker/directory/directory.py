@@ -75,6 +75,7 @@ from activebroker.protocol.members import AccessRequest, BreachSeen
 from activebroker.protocol.messages import (
     CheckpointTaken,
     CopyDiffered,
+    CountersChanged,
     CutsMade,
     FlowRefused,
     OutletDrained,
@@ -473,6 +474,8 @@ class Directory:
                 self._membership.judge(source, body)
             case CopyOpened() | CopyWritten() | CopyFailed() if self.copies is not None:
                 self.copies.told(source, body)
+            case CountersChanged():
+                self.context.reports.pop(source, None)
             case CopyDiffered():
                 self.context.excused[source] = None
             case RoutesChanged():

@@ -17,6 +17,7 @@ from activebroker.node.guard import Guard
 from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.peers import Peers
+from activebroker.node.links.reminders import Reminders
 from activebroker.node.moves import Moves
 from activebroker.node.multicast.carrier import Carrier
 from activebroker.node.orders import Orders
@@ -32,6 +33,7 @@ class Components:
     context: Context
     registry: TypeRegistry
     peers: Peers
+    reminders: Reminders | None
     calls: Calls
     detector: FailureDetector
     plane: Plane

@@ -11,10 +11,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, assert_never
 
-from activebroker.core.errors import (
-    ProtocolError,
-)
+from activebroker.core.errors import ProtocolError
 from activebroker.core.names import member_of
+from activebroker.core.timeouts import HEARTBEAT
 from activebroker.directory.engine.context import Outside
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import EventType, TypeRegistry, describe
@@ -37,14 +36,9 @@ from activebroker.node.dataplane.plane import (
     SwitchAdvanced,
 )
 from activebroker.node.dataplane.stages import Stages
+from activebroker.node.dataplane.throttle import Throttle
 from activebroker.node.departure import Departure
-from activebroker.node.effects import (
-    CancelTimer,
-    Effect,
-    Legacy,
-    SetTimer,
-    ShowFailures,
-)
+from activebroker.node.effects import CancelTimer, Effect, Legacy, SetTimer, ShowFailures
 from activebroker.node.execution.executor import Answer as DriverAnswer
 from activebroker.node.frame_admission import admits
 from activebroker.node.guard import Guard
@@ -80,6 +74,7 @@ from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.forwarding import Forwarding
 from activebroker.node.links.peers import Peers
+from activebroker.node.links.reminders import Reminders
 from activebroker.node.moves import Moves
 from activebroker.node.orders import Orders
 from activebroker.node.requests import make_request, serve_call
@@ -154,6 +149,8 @@ class Node(Components):
         self.forwarding = Forwarding(self.peers, self._hub)
         self._ticking = False
         self.plane = Plane(context)
+        self.throttle = Throttle(self.plane, self.peers.links)
+        self.reminders = Reminders(self.plane, self.peers) if me.heartbeat > HEARTBEAT else None
         self.outlets = Outlets(self.plane)
         self.inlets = Inlets(self.plane, self.outlets.streams)
         self.stages = Stages(self.plane, self.outlets, self.inlets)
@@ -215,6 +212,7 @@ class Node(Components):
                 self.orders.driver_answered(input)
             case RecordsRead(outlet, batch, seq):
                 self.outlets.read(outlet, None if batch is None else Chunk(batch), seq)
+                self.throttle.watch(outlet)
             case SourceDriven() | ConnectorReported():
                 self.orders.connectors.driver_answered(input)
             case PeerHeard(peer):
@@ -256,6 +254,9 @@ class Node(Components):
             case _:
                 assert_never(input)
         self._settle()
+        if self.throttle.spools:
+            self.throttle.adjust()
+            self._settle()
         if self.guard.holds_back:
             self.plane.catch_up()
             self.guard.release(self._settle)
@@ -442,6 +443,8 @@ class Node(Components):
             self._lose(peer)
             self._settle()  # first handle the loss of one peer, then that of the next
         self.detector.knock()
+        if self.reminders is not None:
+            self.reminders.tick()
         self.forwarding.tick(self.context.directory, self.context.now)
         self.peers.tick(self.context.now)
         self.inlets.streams.tick(bool(self.moves.under_way()))

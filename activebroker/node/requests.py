@@ -27,7 +27,7 @@ from activebroker.node.inputs import (
 )
 from activebroker.node.totals import totals
 from activebroker.protocol.messages import Call
-from activebroker.protocol.orders import Order
+from activebroker.protocol.orders import Order, ReportNode
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ChangeRequest, CloseChannel, Join, Leave, Question
 from activebroker.protocol.tables import ReadTable, TableState
@@ -81,6 +81,8 @@ def serve_call(node: Components, source: str, call: Call) -> None:
         caller = node.peers.incarnation(source)
         node.context.effects.append(GiveHelp(source, caller, call.id, request))
         return
+    if node.reminders is not None and isinstance(request, ReportNode | ReportTotals):
+        node.reminders.reports()
     answer = node.calls.answerer(source, call.id)
     try:
         serve(node, source, request, answer)

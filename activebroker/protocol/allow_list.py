@@ -59,7 +59,13 @@ class Rule(Enum):
 
 
 _KINDS: dict[Rule, tuple[type, ...]] = {
-    Rule.LINK: (messages.Heard, messages.Expelled, messages.Bundle, flows.StreamAcknowledged),
+    Rule.LINK: (
+        messages.Heard,
+        messages.Fragment,
+        messages.Expelled,
+        messages.Bundle,
+        flows.StreamAcknowledged,
+    ),
     Rule.TYPE: (flows.TypeAnnounced,),
     Rule.IN_FLOW: (
         flows.FlowOpened,
@@ -85,6 +91,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         messages.FlowRefused,
         messages.StateRefused,
         messages.PeerSuspected,
+        messages.CountersChanged,
         letters.LettersPosted,
         watermarks.ReviewWanted,
         watermarks.HoldWanted,

@@ -51,7 +51,7 @@ from activebroker.protocol.routing import (
     ToRouter,
 )
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
-from activebroker.protocol.specs import Checkpoint, Cut, FlowSpec, Member, Offset
+from activebroker.protocol.specs import Checkpoint, Count, Cut, FlowSpec, Member, Offset
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.tables import PinTables, TablesPinned
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
@@ -233,6 +233,19 @@ class ChunkHead(msgspec.Struct, frozen=True, array_like=True):
 class Heard(Message, frozen=True):
     """Keeps a quiet link alive, carries a late acknowledgement, or says what is missing."""
 
+    asks: bool = False  # for one in return
+
+
+class Fragment(Message, frozen=True):
+    """Its buffer is the next bytes of a large message: of its buffers, then of its body."""
+
+    context: str  # the message's `compression_context`
+    sizes: Annotated[tuple[Count, ...], msgspec.Meta(max_length=1 << 20)]  # of those, in the last
+
+
+class CountersChanged(Message, frozen=True):
+    """A node with a long heartbeat has been at work since it reported its counters."""
+
 
 class Expelled(Message, frozen=True):
     """The receiver was declared dead and is no longer a member. Outside the sequence of frames."""
@@ -255,6 +268,7 @@ ToDirectory = (
     | StallSeen
     | PeerSuspected
     | CopyDiffered
+    | CountersChanged
     | JoinHome
     | ToHome
     | RoutesChanged
@@ -326,6 +340,20 @@ Body = (
     | InvitedChanged
     | FlowPermitted
     | BreachSeen
+    | CountersChanged
+    | Fragment
     | Heard
     | Expelled
 )
+
+
+def compression_context(body: Body) -> str:
+    """What names the messages with which events may be compressed; empty for other messages."""
+    if isinstance(body, Events):
+        # The flows of one message have the same right, and those of a shared stream have none.
+        return str(
+            (body.supplier, body.upto[0], body.stream.outlet if body.stream else body.to[:1])
+        )
+    if isinstance(body, Multicast):  # its rows are those of its first copy
+        return f"{body.origin[0]!r} {compression_context(body.copies[0].head)}"
+    return body.context if isinstance(body, Fragment) else ""

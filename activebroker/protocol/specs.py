@@ -8,6 +8,7 @@ from typing import Annotated, Any, ClassVar, Final, Literal
 import msgspec
 
 from activebroker.core.names import member_of
+from activebroker.core.timeouts import HEARTBEAT, LONGEST_HEARTBEAT
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.lineage import Version
@@ -43,7 +44,7 @@ class DataId(msgspec.Struct, frozen=True):
     epoch: Count = 0  # at the node with the directory
 
 
-class Member(msgspec.Struct, frozen=True):
+class Member(msgspec.Struct, frozen=True, omit_defaults=True):
     """A node of the fabric."""
 
     name: str
@@ -58,6 +59,13 @@ class Member(msgspec.Struct, frozen=True):
     is_guest: bool = False
     gateway: bool = False  # a broker that is dialled only from inside its site
     via: str = ""  # the gateway through which it has joined
+    heartbeat: Annotated[float, msgspec.Meta(ge=HEARTBEAT, le=LONGEST_HEARTBEAT)] = HEARTBEAT
+    machine: int = 0  # the same for processes with no network between them; 0 if it is not known
+
+    @property
+    def is_distant(self) -> bool:
+        """Whether its link to the directory may be slow."""
+        return self.heartbeat > HEARTBEAT or bool(self.site)
 
     @property
     def site(self) -> str:
@@ -207,6 +215,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     aligns: bool = False  # the subscriber puts events in time order itself
     cuts: bool = False  # the subscriber partitions or reads tables, and needs each row's offset
     partitions: bool = False  # it feeds a partitioner, which sends its events to other nodes
+    root: str = ""  # the uppermost channel that its events come of
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

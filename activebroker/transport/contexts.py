@@ -2,7 +2,7 @@
 
 Whoever can put text beside a secret, and sees the compressed size, can guess the secret piece by
 piece. So events share a context only within one stream of a supplier and one flow, which has one
-right. Heartbeats, credit and acknowledgements, which hold only names and counters, share another.
+right. Heartbeats, credit, acknowledgements and members, all names and counters, share another.
 No other frame is compressed: it may hold passwords, code, state, or requests of several members.
 """
 
@@ -14,12 +14,12 @@ from activebroker.core.errors import ProtocolError
 from activebroker.core.names import member_of
 from activebroker.node.registrar.messages import MARK, FromRegistrar, ToRegistrar, unseal
 from activebroker.protocol import parcel
-from activebroker.protocol.flows import Acknowledged, CreditReturned, Events, StreamAcknowledged
+from activebroker.protocol.flows import Acknowledged, CreditReturned, StreamAcknowledged
 from activebroker.protocol.frame import decode
-from activebroker.protocol.messages import Bundle, Heard
+from activebroker.protocol.messages import Bundle, Heard, MembersChanged, compression_context
 from activebroker.transport.pieces import WHOLE
 
-_ROUTINE = Heard, Acknowledged, CreditReturned, StreamAcknowledged, Bundle
+_ROUTINE = Heard, Acknowledged, CreditReturned, StreamAcknowledged, Bundle, MembersChanged
 _CONTROL = "control"
 
 
@@ -49,7 +49,6 @@ def _of_frame(head: bytes, sender: str) -> Hashable:
         body = decode(head).body
     except ProtocolError:  # the receiver reports it
         return None
-    if isinstance(body, Events):
-        # The flows of one message have the same right, and those of a shared stream have none.
-        return body.supplier, body.upto[0], body.stream.outlet if body.stream else body.to[:1]
+    if context := compression_context(body):
+        return (context,)
     return _CONTROL if isinstance(body, _ROUTINE) else None

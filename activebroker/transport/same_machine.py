@@ -17,9 +17,11 @@ import socket
 import stat
 import tempfile
 import time
+import zlib
 from pathlib import Path
 
 NETWORK = Path("/proc/self/ns/net")
+BOOT = Path("/proc/sys/kernel/random/boot_id")
 LONGEST = 100  # bytes of a Unix socket's path that every system takes
 STALE_AFTER = 60.0  # seconds: a younger socket may still be about to listen
 
@@ -36,6 +38,15 @@ def peer_socket(key: str, address: str) -> Path | None:
     or in its network namespace, or belongs to another user."""
     path = _path(key, address)
     return path if path is not None and path.exists() else None
+
+
+def machine_id() -> int:
+    """Equal for the processes of one machine, and most likely for no others; never 0."""
+    try:
+        boot = BOOT.read_text()  # devices from one image may have one name
+    except OSError:
+        boot = ""
+    return zlib.crc32(f"{socket.gethostname()} {boot} {_network()}".encode()) | 1
 
 
 def _directory() -> Path | None:

@@ -157,7 +157,10 @@ class ZeroMQTransport:
             codec = self._codecs.get(peer) or self._new_codec(peer, self._hosts[peer])
             for message in self._messages(codec, frames):
                 if not self._send(self._router, [self._routing_ids[peer], *message]):
-                    del self._dialled_by[peer], self._routing_ids[peer]
+                    # Its id stays when it reconnects, and it may not speak for a long heartbeat.
+                    self._dialled_by[peer] = -1
+                    if address is not None:
+                        del self._dialled_by[peer], self._routing_ids[peer]
                     return
         elif address is not None and self._dial(peer, address):
             self.transmit(peer, address, frames)

@@ -13,6 +13,7 @@ from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.letters import LettersPosted
 from activebroker.protocol.messages import (
     CheckpointTaken,
+    CountersChanged,
     FlowRefused,
     OutletDrained,
     PeerSuspected,
@@ -65,4 +66,4 @@ def counts(context: Context, moves: Mapping[int, PlannedMove], source: str, body
             plan = moves[move].plan if move in moves else None
             return plan is not None and party == source in (*plan.origins, *plan.destinations)
     # A home knows its replicas by their nodes; an accusation counts against a member first.
-    return isinstance(body, ToHome | PeerSuspected)
+    return isinstance(body, ToHome | PeerSuspected | CountersChanged)

@@ -48,6 +48,7 @@ class Context:
         self.graph = Graph(max(outside.era, reserved_streams(self.records)))
         self.recorder = Recorder(self.graph, self.records, me.name)
         self.members: dict[str, Member] = {me.name: me}
+        self.reports: dict[str, dict[CallBody, Any]] = {}  # by member; see `status/polls.py`
         self.invited: dict[str, Invited] = {}  # by name; also those whose tokens have ended
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
         self.unconfirmed = stored is not None  # by a majority of the data directories
@@ -123,6 +124,7 @@ class Context:
     def call(self, node: str, body: CallBody, patience: float, done: Done) -> None:
         """Ask a member; `done` gets an error if the node is not a member."""
         if node in self.members:
+            self.reports.pop(node, None)
             self.outside.call(node, body, patience, done)
         else:
             done(

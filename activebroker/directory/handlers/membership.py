@@ -136,6 +136,8 @@ class Membership:
             return
         if name not in self._members or bearer.site:
             patience = SOON  # it is far away, or may be out of reach until its next heartbeat
+        if bearer.is_distant:
+            patience = SOON
 
         def answered(result: Any, error: ActiveBrokerError | None) -> None:
             if error is not None and self._bears(name) is bearer:
@@ -263,6 +265,7 @@ class Membership:
 
     def _see_off(self, name: str) -> None:
         self._context.excused.pop(name, None)
+        self._context.reports.pop(name, None)
         for pair in [pair for pair in self._answered if name in pair]:
             del self._answered[pair]
         if self._members.pop(name, None) is not None:

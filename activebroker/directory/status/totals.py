@@ -10,8 +10,9 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from activebroker.core.names import is_port, member_of
-from activebroker.core.timeouts import REPORT_TIMEOUT, SCRAPE_TIMEOUT
+from activebroker.core.timeouts import SCRAPE_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.status.polls import poll
 from activebroker.protocol.specs import REGISTRAR, Member
 from activebroker.protocol.totals import (
     COUNTERS,
@@ -80,7 +81,7 @@ class Gatherer:
         if not asked:
             finish()
         for each in asked:
-            context.call(each.name, ReportTotals(body.filters), REPORT_TIMEOUT, answered(each))
+            poll(context, each.name, ReportTotals(body.filters), answered(each))
 
     def heard(self, member: Member | None, totals: NodeTotals) -> None:
         """Add what a program has counted since it was last heard."""

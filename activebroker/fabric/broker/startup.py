@@ -23,7 +23,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.names import LONGEST_NODE_NAME, member_of, owned_by
 from activebroker.core.release import __version__
-from activebroker.core.timeouts import CONNECT_TIMEOUT, JOIN_TIMEOUT
+from activebroker.core.timeouts import CONNECT_TIMEOUT, HEARTBEAT, JOIN_TIMEOUT, LONGEST_HEARTBEAT
 from activebroker.directory.model.parts import FIXED_PLACES
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.fabric.broker.endpoints import (
@@ -62,6 +62,7 @@ from activebroker.transport import (
     host_of,
     probe,
 )
+from activebroker.transport.same_machine import machine_id
 from activebroker.workers.policy import Policy
 from activebroker.workers.policy_file import check_limits
 
@@ -88,6 +89,7 @@ def serve(
     head: Head | None = None,
     limits: Policy | str | PathLike[str] | None = None,
     compression: bool | None = None,
+    heartbeat: float | None = None,
     gateway: bool | None = None,
 ) -> Runtime:
     """Start a broker in this process, and return its runtime.
@@ -112,7 +114,7 @@ def serve(
     the broker is, for routing. Brokers that name each other as `helpers` share the work of their
     filters. `data` and `head`: see `Runtime`, and `broker/quorum.py` for who founds a fabric then.
     `limits` is what it grants filters: a `Policy`, or the path of a TOML file with a table
-    `[limits]`; see docs/operate/resources.md. `compression`: see `connect`.
+    `[limits]`; see docs/operate/resources.md. `compression`, `heartbeat`: see `connect`.
 
     A `gateway` is dialled only from inside its site, and carries all traffic of the processes that
     join at its address; see docs/guide/devices.md. By default a broker is one if it has a `zone`
@@ -126,6 +128,7 @@ def serve(
     check_listening(listen, advertise)
     check_zone(zone)
     check_policy(routing)
+    check_heartbeat(heartbeat, join_address is not None and data is None)
     check_gateway(gateway, key, join_address is not None, data is not None)
     limits = check_limits(limits)
     importlib.import_module("activebroker.directory.directory")  # not in the middle of an election
@@ -146,6 +149,7 @@ def serve(
             data=data,
             limits=limits,
             compression=compression,
+            heartbeat=heartbeat,
             gateway=False if guest or data is not None else gateway,
         )
     transport = ZeroMQTransport(
@@ -161,6 +165,7 @@ def serve(
         routing,
         _replica(replicated),
         data_id(data),
+        machine=machine_id(),
     )
     founded = None if head is None else DataId("", head.fabric, head.promised + 1)
     if founded is not None and member.data is not None and not replicated:
@@ -207,6 +212,7 @@ def join_fabric(
     fabric: str = "",
     limits: Policy | str | PathLike[str] | None = None,
     compression: bool | None = None,
+    heartbeat: float | None = None,
     gateway: bool | None = False,
 ) -> Runtime:
     """Start a node and join the fabric of the broker at `address`. `listen`: see `connect`;
@@ -224,6 +230,8 @@ def join_fabric(
             f"{contact.name!r} is a gateway, and a broker behind it can be no gateway and have no "
             "data directory. Join a broker outside the site, or leave out that option."
         )
+    heartbeat = max(float(heartbeat or HEARTBEAT), contact.heartbeat)
+    replica &= heartbeat == HEARTBEAT  # voters speak many times a second
     if listen and not isinstance(listen, str):
         listen = facing(contact.address or "")
     if advertise == hello.directory_address and name != hello.name:
@@ -248,6 +256,8 @@ def join_fabric(
         via=contact.site,
         data=data_id(data),
         is_guest=is_guest,
+        heartbeat=heartbeat,
+        machine=machine_id(),
     )
     replicated = hello.directory == REGISTRAR
     if replicated:  # the registrar has no address: each member says where its leader is
@@ -389,6 +399,21 @@ def check_gateway(gateway: bool | None, key: str, joins: bool, has_data: bool) -
             "A gateway dials a hub, speaks for the processes of its site, and has no copy of the "
             "directory: start it with --join and the fabric's key, and without --data."
         )
+
+
+def check_heartbeat(seconds: float | None, only_joins: bool = True) -> float | None:
+    if seconds is None or seconds == HEARTBEAT:
+        return None
+    if not isinstance(seconds, int | float) or not HEARTBEAT <= seconds <= LONGEST_HEARTBEAT:
+        text = f"heartbeat is from {HEARTBEAT:g} to {LONGEST_HEARTBEAT:g} seconds; got {seconds!r}."
+    elif not only_joins:
+        text = (
+            "A broker that founds its fabric or has a data directory cannot have a longer "
+            "heartbeat. Give the option to gateways and devices: their peers follow it."
+        )
+    else:
+        return seconds
+    raise InvalidOption(text, option="heartbeat")
 
 
 def check_zone(zone: str) -> str:

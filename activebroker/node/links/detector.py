@@ -34,7 +34,7 @@ class FailureDetector:
 
         Each peer is judged after the loss of the one before, which may have been the directory.
         """
-        for peer in self._peers.silent(self._context.now):
+        for peer in self._peers.silent(self._context.now, self._has_directory):
             if not self._accuse(peer):
                 yield peer
 
@@ -44,7 +44,7 @@ class FailureDetector:
         context = self._context
         for name, member in self._peers.members.items() if self._has_directory else ():
             address = member.address if member.is_broker and name != context.here else None
-            if address is not None and not member.site and self._peers.is_quiet(name, context.now):
+            if address and not member.is_distant and self._peers.is_quiet(name, context.now):
                 context.effects.append(Knock(name, address))
 
     def expelled(self, frame: Frame) -> str | None:

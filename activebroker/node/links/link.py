@@ -9,7 +9,8 @@ or when a heartbeat announces frames that have not come. It asks once for all th
 again only when none of that has come for a while. Frames that are sent again without need would
 bury a slow process or a slow network in copies; so the sender has no resend timer, either.
 
-The flows' credit bounds how much can be unacknowledged.
+The flows' credit bounds how much can be unacknowledged. Between machines, a `Pacer` also bounds
+how much of that is in flight.
 """
 
 from __future__ import annotations
@@ -17,10 +18,15 @@ from __future__ import annotations
 import math
 from collections import deque
 from dataclasses import dataclass, field
-from itertools import islice
-from typing import TypeGuard
+from itertools import accumulate, islice, pairwise
+from typing import TypeGuard, cast
 
-from activebroker.core.limits import MAX_FLOWS_PER_MESSAGE
+from msgspec import Raw
+
+from activebroker.core.errors import ProtocolError
+from activebroker.core.limits import MAX_FLOWS_PER_MESSAGE, MAX_FRAME_BYTES
+from activebroker.core.timeouts import HEARTBEAT, LOST_AFTER, OVERDUE_TIMEOUT
+from activebroker.node.links.pacer import Pacer
 from activebroker.protocol.flows import Acknowledged, Events, FlowShared
 from activebroker.protocol.frame import MOST_GAPS, PROTOCOL_VERSION, Buffers, Frame, decode, encode
 from activebroker.protocol.messages import (
@@ -29,11 +35,13 @@ from activebroker.protocol.messages import (
     Bundled,
     CheckpointStored,
     CheckpointTaken,
+    Fragment,
     Heard,
 )
 
 ACK_EVERY = 32  # frames received before an acknowledgement goes out by itself
-HEARTBEAT_EVERY = 1.0  # seconds
+HEARTBEAT_EVERY = HEARTBEAT
+PROBE_EVERY = 2.5  # seconds, while a peer with a longer heartbeat is overdue
 ASK_EVERY = 0.5  # seconds without any of the frames that were asked for
 BUNDLE_FROM = 4  # messages
 MOST_EARLY = 4096  # frames held before their turn; later ones are asked for again
@@ -53,6 +61,13 @@ class Link:
     announced: set[str] = field(default_factory=set)  # types the peer knows, by fingerprint
     metered: bool = False  # from then on, `sent_bytes` counts the bytes of events
     sent_bytes: int = 0
+    heartbeat: float = HEARTBEAT
+    pacer: Pacer | None = None
+    is_adapted: bool = False  # the last two are set for the peer
+    _fragments: bytearray = field(default_factory=bytearray)  # of the message that is coming
+    _resent: tuple[int, float] = 0, 0.0  # frames up to this one are not repeated until then
+    _ask_every: float = ASK_EVERY
+    _owed_since: float = math.inf  # frames have been unacknowledged
     # Each frame with its number, and with `sent_bytes` before it.
     _unacked: deque[tuple[int, bytes, Buffers, int]] = field(default_factory=deque)
     _small: list[Bundled] = field(default_factory=list)  # not in sequence yet; see `seal`
@@ -91,13 +106,22 @@ class Link:
             for body in [Bundle(small)] if len(small) >= BUNDLE_FROM else small:
                 self._put(body, ())
 
-    def _put(self, body: Body, buffers: Buffers) -> None:
-        self._sent += 1
-        head = self._frame(body, self._sent)
-        self._unacked.append((self._sent, head, buffers, self.sent_bytes))
-        self.outgoing.append((head, buffers))
+    def _put(self, body: Body, buffers: Buffers, is_paced: bool = True) -> None:
+        if self.pacer is not None and is_paced:
+            self.pacer.add(body, buffers, self.sent_bytes)
+        else:
+            self._sent += 1
+            head = self._frame(body, self._sent)
+            self._unacked.append((self._sent, head, buffers, self.sent_bytes))
+            self.outgoing.append((head, buffers))
         if self.metered and isinstance(body, Events):
             self.sent_bytes += sum(map(len, buffers))
+
+    def is_clear(self, now: float) -> bool:
+        """Whether all messages so far have their numbers."""
+        self.seal()
+        self.release(now)
+        return self.pacer is None or not self.pacer.waiting
 
     def next_number(self) -> int:
         self.seal()
@@ -105,7 +129,8 @@ class Link:
 
     def detour(self, body: Events, buffers: Buffers) -> None:
         """Put a message in sequence that gets to the peer in another way."""
-        self.send(body, buffers)
+        self.seal()
+        self._put(body, buffers, is_paced=False)
         self.outgoing.pop()
         self.detoured[self._sent] = sum(map(len, buffers))
 
@@ -113,6 +138,18 @@ class Link:
         """That way has failed: send those messages here."""
         detoured, self.detoured, self.missed_since = self.detoured, {}, math.inf
         self.outgoing += [(head, parts) for n, head, parts, _ in self._unacked if n in detoured]
+
+    def release(self, now: float) -> None:
+        """Number what waits in the pacer, as far as its window allows."""
+        while (pacer := self.pacer) is not None and pacer.may_send:
+            self._sent += 1
+            body, buffers, metered = pacer.take(self._sent, now)
+            head = self._frame(cast(Body, Raw(body)), self._sent)
+            self._unacked.append((self._sent, head, buffers, metered))
+            self.outgoing.append((head, buffers))
+            if pacer.waiting and not (pacer.may_send or pacer.is_far):
+                self.probe()  # the peer's next tick is many round trips away
+        self._owed_since = min(self._owed_since, now) if self._unacked else math.inf
 
     def heard(self, now: float) -> None:
         """Something has come from the peer."""
@@ -123,12 +160,14 @@ class Link:
         self.heard(now)
         while self._unacked and self._unacked[0][0] <= frame.ack:
             number = self._unacked.popleft()[0]
+            if self.pacer is not None:
+                self.pacer.acknowledged(number, now)
             if self.detoured and self.detoured.pop(number, None) is not None:
                 self.missed_since = math.inf
         if frame.missing:
             if frame.missing[0][0] in self.detoured:
                 self.missed_since = min(self.missed_since, now)
-            self._send_again(frame.missing)
+            self._send_again(self._not_under_way(frame.missing, now))
         self._announced = max(self._announced, frame.seq)
         ready: list[tuple[Body, Buffers]] = []
         if not isinstance(frame.body, Heard):
@@ -142,21 +181,25 @@ class Link:
             while self._early and (following := self._early.pop(self._received + 1, None)):
                 self._received += 1
                 ready.append(following)
+        elif frame.body.asks:
+            self._say(Heard())
         if ready:
             self._waits_since = now
+            if self._received >= self._announced:
+                self._ask_every = ASK_EVERY
         if self._received < self._announced and self._received >= self._asked:
             self._ask_again(now)
         elif self._received - self._acked >= ACK_EVERY:
             self._say(Heard())
-        return _unbundled(ready)
+        return self._unpacked(ready)
 
     def tick(self, now: float) -> None:
         """Called several times a second: send late acknowledgements and heartbeats, and ask for
         missing frames."""
-        if self._received < self._announced and now - self._waits_since >= ASK_EVERY:
+        if self._received < self._announced and now - self._waits_since >= self._ask_every:
             self._ask_again(now)
-        elif self._received > self._acked or now - self._sent_at >= HEARTBEAT_EVERY:
-            self._say(Heard())
+        elif self._received > self._acked or now >= self._beat_at:
+            self._say(Heard(self.heartbeat > HEARTBEAT and now >= self._probe_at))
             self._sent_at = now
 
     @property
@@ -164,10 +207,34 @@ class Link:
         """When `tick` will have something to do."""
         if self._received > self._acked:
             return -math.inf
-        heartbeat = self._sent_at + HEARTBEAT_EVERY
         if self._received < self._announced:
-            return min(heartbeat, self._waits_since + ASK_EVERY)
-        return heartbeat
+            return min(self._beat_at, self._waits_since + self._ask_every)
+        return self._beat_at
+
+    @property
+    def expected_at(self) -> float:
+        """When the peer should be heard next: with a heartbeat, or an acknowledgement."""
+        beat = self.heard_at + self.heartbeat
+        return min(beat, max(self._owed_since, self.heard_at + HEARTBEAT))
+
+    def lost_at(self, gives_orders: bool) -> float:
+        """When the peer has been silent for too long. The directory counts on knowing that by the
+        time an order expires, whatever the heartbeat."""
+        if self.heartbeat == HEARTBEAT:
+            return self.heard_at + LOST_AFTER
+        ordered_at = max(self._owed_since - HEARTBEAT, self.heard_at) if gives_orders else math.inf
+        return min(ordered_at + LOST_AFTER, self.expected_at + OVERDUE_TIMEOUT)
+
+    @property
+    def _beat_at(self) -> float:
+        if self.heartbeat == HEARTBEAT:
+            return self._sent_at + HEARTBEAT
+        # At multiples of the interval, so that the heartbeats of a node's links share packets.
+        return min((self._sent_at // self.heartbeat + 1) * self.heartbeat, self._probe_at)
+
+    @property
+    def _probe_at(self) -> float:
+        return max(min(self._owed_since, self.expected_at), self._sent_at) + PROBE_EVERY
 
     def take_outgoing(self, now: float) -> list[tuple[bytes, Buffers]]:
         taken, self.outgoing = self.outgoing, []
@@ -179,9 +246,18 @@ class Link:
         """Send a `Heard`, so that the transport connects."""
         self._say(Heard())
 
+    def probe(self) -> None:
+        """Ask for a `Heard`."""
+        self._say(Heard(asks=True))
+
+    @property
+    def exchanged(self) -> int:
+        """How many frames were numbered, both ways."""
+        return self._sent + self._received
+
     @property
     def unacknowledged(self) -> int:
-        return len(self._unacked) + len(self._small)
+        return len(self._unacked) + len(self._small) + len(self.pacer.waiting if self.pacer else ())
 
     @property
     def acknowledged(self) -> int:
@@ -191,10 +267,48 @@ class Link:
     @property
     def carried(self) -> int:
         """How many bytes of events the peer has taken over."""
-        return self._unacked[0][3] if self._unacked else self.sent_bytes
+        if self._unacked:
+            return self._unacked[0][3]
+        pacer = self.pacer
+        return pacer.waiting[0].metered if pacer and pacer.waiting else self.sent_bytes
 
     def unacknowledged_bodies(self) -> list[tuple[Body, Buffers]]:
-        return [(decode(head).body, buffers) for _, head, buffers, _ in self._unacked]
+        pacer, found = self.pacer or Pacer(), {}  # by identity: fragments share their message
+        for seq, head, buffers, _ in self._unacked:
+            if seq in pacer.frames:
+                message = pacer.frames[seq][0]
+                found[id(message)] = _decoded(message.body), message.buffers
+            else:
+                found[id(head)] = decode(head).body, buffers
+        found |= {id(each): (_decoded(each.body), each.buffers) for each in pacer.waiting}
+        return list(found.values())
+
+    def _not_under_way(
+        self, gaps: tuple[tuple[int, int], ...], now: float
+    ) -> tuple[tuple[int, int], ...]:
+        """Over a long round trip, the peer asks again before the answer can have come."""
+        if (pacer := self.pacer) is None:
+            return gaps
+        pacer.sampled_from = self._sent + 1
+        upto = self._resent[0] if now < self._resent[1] else 0
+        if gaps := tuple((max(first, upto + 1), last) for first, last in gaps if last > upto):
+            self._resent = gaps[-1][1], now + min(1.5 * pacer.round_trip, LOST_AFTER / 2)
+        return gaps
+
+    def _unpacked(self, messages: list[tuple[Body, Buffers]]) -> list[tuple[Body, Buffers]]:
+        single: list[tuple[Body, Buffers]] = []
+        for message in messages:
+            body, buffers = message
+            if type(body) is Fragment:
+                self._fragments += b"".join(buffers)
+                if not body.sizes and len(self._fragments) <= MAX_FRAME_BYTES:
+                    continue
+                (body, buffers), self._fragments = _joined(body, self._fragments), bytearray()
+            if type(body) is Bundle:
+                single += [(each, ()) for each in body.bodies]
+            else:
+                single.append((body, buffers))
+        return single
 
     def _send_again(self, gaps: tuple[tuple[int, int], ...]) -> None:
         """Each frame once, even if the gaps overlap."""
@@ -214,6 +328,8 @@ class Link:
                 gaps.append((last + 1, seq - 1))
             last = seq
         del gaps[MOST_GAPS:]
+        if self.pacer is not None:
+            self._ask_every = min(2 * self._ask_every, PROBE_EVERY)
         self._asked, self._waits_since = gaps[-1][1], now
         self._say(Heard(), tuple(gaps))
 
@@ -242,11 +358,17 @@ def _is_small(body: Body) -> TypeGuard[Bundled]:
     return type(body) in (Acknowledged, CheckpointStored, FlowShared)
 
 
-def _unbundled(messages: list[tuple[Body, Buffers]]) -> list[tuple[Body, Buffers]]:
-    single: list[tuple[Body, Buffers]] = []
-    for body, buffers in messages:
-        if type(body) is Bundle:
-            single += [(each, ()) for each in body.bodies]
-        else:
-            single.append((body, buffers))
-    return single
+def _decoded(body: bytes | memoryview) -> Body:
+    return decode(encode(Frame(PROTOCOL_VERSION, "", 0, 0, 0, 0, (), cast(Body, Raw(body))))).body
+
+
+def _joined(last: Fragment, data: bytearray) -> tuple[Body, Buffers]:
+    """The message that fragments make; if they make none, the last one, which the node refuses."""
+    if sum(last.sizes) != len(data):
+        return last, ()
+    spans = pairwise(accumulate(last.sizes, initial=0))
+    *buffers, body = (memoryview(bytes(memoryview(data)[begin:end])) for begin, end in spans)
+    try:
+        return _decoded(body), buffers
+    except ProtocolError:
+        return last, ()

@@ -88,7 +88,7 @@ class NextHops:
             if now >= due and peer in peers.members:
                 self.detours[peer] = since, now + max(now - since, DETOUR_AFTER)
                 yield peer, peers.members[peer].address
-        if self.gateway is None or not peers.is_quiet(directory, now):
+        if self.gateway is None or not peers.is_overdue(directory, now):
             self._served_at = now
         elif now - self._served_at > CHANGE_AFTER and (gateways := peers.entrances()):
             later = [each for each in gateways if each.name > self.gateway.name]

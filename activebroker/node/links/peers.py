@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from activebroker.core.timeouts import LOST_AFTER, QUIET_AFTER
+from activebroker.core.timeouts import DISTANT_TIMEOUT, HEARTBEAT, QUIET_AFTER
 from activebroker.node.effects import Transmit
 from activebroker.node.links.link import Link
+from activebroker.node.links.pacer import Pacer
+from activebroker.node.links.rosters import Rosters
 from activebroker.protocol.flows import FlowOpened
 from activebroker.protocol.frame import PROTOCOL_VERSION, Buffers, Frame, encode
-from activebroker.protocol.messages import GRACE, Body, Expelled, Heard
+from activebroker.protocol.messages import GRACE, Body, Expelled, Heard, MembersChanged
 from activebroker.protocol.specs import Member
 from activebroker.protocol.status import Traffic
 
@@ -21,13 +23,19 @@ class Peers:
         self.me = me
         self.members: dict[str, Member] = {me.name: me}
         self.links: dict[str, Link] = {}
+        self.rosters = Rosters(self.links)
         self.traffic: dict[str, Traffic] = {}  # the transport counts it, for the status
         self.through: dict[str, str] = {}  # by peer: the broker that has last taken frames for it
         self._gone: dict[tuple[str, int], None] = {}  # the last incarnations that were lost
         self._to_greet: dict[str, None] = {}  # peers that have hung up since the last tick
 
     def send(self, to: str, body: Body, now: float, buffers: Buffers = ()) -> None:
-        self.link(to, now).send(body, buffers)
+        if (link := self.link(to, now)).heartbeat > HEARTBEAT:
+            if type(body) is MembersChanged:
+                self.rosters.change(to, body)
+                return
+            self.rosters.tell(to)
+        link.send(body, buffers)
 
     def greet(self, to: str, now: float) -> None:
         """Make the transport connect, so that a peer that cannot dial us can answer."""
@@ -44,7 +52,16 @@ class Peers:
         return link
 
     def _new_link(self, peer: str, incarnation: int, now: float) -> Link:
-        return Link(self.me.name, self.me.incarnation, peer, now, incarnation)
+        self._adapt(link := Link(self.me.name, self.me.incarnation, peer, now, incarnation))
+        return link
+
+    def _adapt(self, link: Link) -> None:
+        """Once the peer is known: take the longer heartbeat, and pace what crosses a network."""
+        me, member = self.me, self.members.get(link.peer)
+        if member is not None and member.incarnation:
+            link.is_adapted, link.heartbeat = True, max(me.heartbeat, member.heartbeat)
+            if me.is_distant or member.is_distant or 0 != me.machine != member.machine != 0:
+                link.pacer = Pacer()
 
     def incarnation(self, peer: str) -> int:
         """The incarnation of a node as its frames say; 0 if it has not been heard."""
@@ -153,6 +170,8 @@ class Peers:
             link = self._new_link(frame.sender, frame.incarnation, now)
             self.links[frame.sender] = link
         link.peer_incarnation = frame.incarnation
+        if self.rosters.withheld and frame.body == Heard(asks=True):
+            self.rosters.tell(frame.sender)
         return link.receive(frame, buffers, now)
 
     def greet_soon(self, peer: str) -> None:
@@ -172,14 +191,21 @@ class Peers:
             link.hung_up = True
             self.greet_soon(peer)
 
-    def silent(self, now: float) -> list[str]:
+    def silent(self, now: float, gives_orders: bool = False) -> list[str]:
         """The peers that have not been heard for too long."""
-        return [peer for peer, link in self.links.items() if now - link.heard_at > LOST_AFTER]
+        return [peer for peer, link in self.links.items() if now > link.lost_at(gives_orders)]
 
     def is_quiet(self, peer: str, now: float) -> bool:
         """Whether a peer should have been heard by now."""
         link = self.links.get(peer)
         return link is not None and (link.hung_up or now - link.heard_at > QUIET_AFTER)
+
+    def is_overdue(self, peer: str, now: float) -> bool:
+        """`is_quiet`, with allowance for a longer heartbeat and a slow link."""
+        link = self.links.get(peer)
+        if link and link.pacer and (link.heartbeat > HEARTBEAT or link.pacer.is_far):
+            return now > link.expected_at + DISTANT_TIMEOUT
+        return self.is_quiet(peer, now)
 
     def accuse(self, peer: str, now: float) -> bool:
         """Whether it is time to accuse a silent peer, for the first time or again."""
@@ -201,6 +227,7 @@ class Peers:
         if incarnation := self.reached(peer):
             self.see_off(peer, incarnation)
         self.links.pop(peer, None)
+        self.rosters.forget(peer)
         self.through.pop(peer, None)
 
     def see_off(self, peer: str, incarnation: int) -> None:
@@ -215,6 +242,8 @@ class Peers:
                 link.greet()
         self._to_greet.clear()
         for link in self.links.values():
+            if not link.is_adapted:
+                self._adapt(link)
             link.tick(now)
 
     def flush(self, now: float) -> list[Transmit]:
@@ -224,6 +253,8 @@ class Peers:
         transmits = []
         for peer, link in self.links.items():
             link.seal()
+            if link.pacer is not None:
+                link.release(now)
             if link.outgoing and (link.peer_incarnation or peer in self.members):
                 member = self.members.get(peer)
                 address = member.address_for(self.me) if member is not None else None

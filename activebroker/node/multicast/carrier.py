@@ -64,6 +64,8 @@ class Carrier:
             hop.brokers.setdefault(broker, self._peers.link(broker, self._context.now))
         # No message may wait on a link behind a frame that it has to bring, nor behind a later one.
         self._flush(target)
+        if hop.link.pacer and (path[0] == target or not hop.link.is_clear(self._context.now)):
+            return False  # a paced link numbers messages only as they leave
         seq = hop.link.next_number() + (path[0] == target)
         copy = Copy(target, hop.link.peer_incarnation, seq, path, head, ())
         self._pass_on((me.name, me.incarnation), copy, Rows(chunk.batch, chunk.buffers))
@@ -128,7 +130,9 @@ class Carrier:
         return self._context.now - hop.link.missed_since > timeout
 
     def _answers(self, broker: str) -> bool:
-        return self._peers.is_there(broker) and not self._peers.is_quiet(broker, self._context.now)
+        return self._peers.is_there(broker) and not self._peers.is_overdue(
+            broker, self._context.now
+        )
 
     def _take(self, body: Multicast, copy: Copy, buffers: Buffers) -> None:
         frame = Frame(PROTOCOL_VERSION, *body.origin, copy.incarnation, copy.seq, 0, (), copy.head)

@@ -178,7 +178,9 @@ class ReplicatedNode(Node):
 
     @property
     def silence(self) -> float:
-        """Seconds since the registrar was heard."""
+        """Seconds since the registrar was heard; with a long heartbeat, since that was due."""
+        if (link := self.peers.links.get(REGISTRAR)) and link.heartbeat > HEARTBEAT_EVERY:
+            return max(0.0, self._now - link.expected_at)
         return 0.0 if self._heard_at is None else self._now - self._heard_at
 
     def _take(self, effects: list[Effect]) -> None:
