@@ -76,6 +76,9 @@ class Feature(StrEnum):
     PROJECTED = auto()  # filters with `fields=`
     EXACT_TRANSFORM = auto()
     PUSHDOWN = auto()  # of predicates, fields and times, through the first filters
+    # Devices and sites
+    SPOOL = auto()
+    FULL_SPOOL = auto()  # by its size limit, or its disk
 
 
 F = Feature
@@ -115,6 +118,8 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.PROJECTED: 0.25,
     F.EXACT_TRANSFORM: 0.12,
     F.PUSHDOWN: 0.25,
+    F.SPOOL: 0.0,
+    F.FULL_SPOOL: 0.0,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),
@@ -134,6 +139,7 @@ NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.FOLDED: (F.SHARED_STREAM,),
     F.UNDECIDED: (F.FOLDED, F.SHARED_STREAM),
     F.LAGGING: (F.SHARED_STREAM,),
+    F.FULL_SPOOL: (F.SPOOL,),
 }
 # From here on, features have a random stream of their own: one more changes only the jobs with it.
 OWN_STREAM = list(Feature).index(F.MAP)

@@ -10,7 +10,7 @@ from simpy.events import Event
 from activebroker.protocol.requests import Dismiss
 from activebroker.simulation.actors.outages import Outage
 from activebroker.simulation.model import edge_faults
-from activebroker.simulation.model.logs import DISK_FAULTS
+from activebroker.simulation.model.logs import DISK_FAULTS, FAILING, FULL
 from activebroker.simulation.model.scenario import HUB, SHORT, Fault
 from activebroker.simulation.model.silence import HEARD
 from activebroker.simulation.world.host import Host
@@ -151,6 +151,18 @@ class Faults:
                     self._cut(other, name, seconds)
                 if fault.again:
                     world.again |= {name: None, other: None}
+            case "isolate":
+                world.note("fault", name, f"is cut off from all for {seconds:g} s")
+                for other in (each for each in names if each != name):
+                    world.silence.begins(name, other, world.env.now, seconds)
+                    world.network.cut(name, other, seconds, lasts=True)
+                    world.network.cut(other, name, seconds, lasts=True)
+                world.soon(seconds, lambda _: None)
+            case "spool" if name in world.spools:
+                storage = world.spools[name].storage
+                storage.spoil(FULL if fault.other % 3 else FAILING)
+                world.note("fault", name, f"has a {storage.fault} spool for {seconds:g} s")
+                world.soon(seconds, lambda _: storage.spoil(""))
             case "slow":
                 seconds = min(seconds, SHORT)
                 world.cover("slow", name)

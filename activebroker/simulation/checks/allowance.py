@@ -81,6 +81,7 @@ class Excuse(StrEnum):
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
     REPEATED = "events: sent again, and reach a subscription by a new way"
     EARLY_REPLAY = "events: replayed before a recovered filter has had all its input again"
+    DROPPED = "a full spool has dropped events that a lost node had sent"
     REVIVED = "events: missed by a stopped filter that an upgrade restarts"
     AHEAD = "events: a lost consumer was ahead of a keyed state"
 

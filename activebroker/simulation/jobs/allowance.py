@@ -26,6 +26,9 @@ class Losses:
             return Excuse.REVIVED
         if self._chain.mended_early and not own.host:
             return Excuse.AWAY_AT_UPGRADE
+        if own.spooled and not self.is_cut(own):
+            is_unsure = own.spooled.dropped & own.spooled.fed and self.was_away(own)
+            return Excuse.DROPPED if is_unsure else None
         if self.is_beside(own) and own.host in self._world.deaths:
             return Excuse.AT_SUPPLIER
         return Excuse.CUT if self.is_cut(own) else None
@@ -33,7 +36,7 @@ class Losses:
     def is_cut(self, own: Publisher) -> bool:
         """Whether its process has died, or has lost the fabric after the supplier was closed."""
         if (supplier := own.supplier) is None:
-            return False
+            return self._world.has_no_token(own.host)
         is_gone = not supplier.host.alive or supplier.host.expelled
         return is_gone or (supplier.closed and own.host in self._world.deaths)
 
@@ -49,6 +52,8 @@ class Losses:
         excuse = self.excuse(own := origin.publisher)
         if excuse is Excuse.CUT:
             return origin.number >= own.acknowledged
+        if excuse is Excuse.DROPPED and own.spooled:
+            return origin.number in own.spooled.dropped
         return excuse is not None and not origin.is_last
 
     def gaps(self, reader: Reader, own: Publisher) -> int:
@@ -65,7 +70,7 @@ class Losses:
     def has_lost_filter(self, reader: Reader, own: Publisher) -> bool:
         """Whether a narrow subscriber's filter ran at a supplier that has lost the fabric."""
         is_beside = reader.narrow is not None and reader.narrow.by == "supplier"
-        return is_beside and not reader.depth and own.host in self._world.deaths
+        return is_beside and not reader.depth and not own.spooled and own.host in self._world.deaths
 
     def was_away(self, own: Publisher) -> bool:
         """Whether its node may have been lost. A source may have run anywhere."""
@@ -107,7 +112,9 @@ class Losses:
         """Whether a recovered filter may have made less output than it had sent before, for want of
         this publisher's events. As much of its next output then passes for duplicates."""
         excuse, has_results = self.excuse(own), self._chain.job.has(*OPERATORS)
-        continues = excuse is Excuse.AT_SUPPLIER or (excuse is Excuse.CUT and has_results)
+        continues = excuse in (Excuse.AT_SUPPLIER, Excuse.DROPPED) or (
+            excuse is Excuse.CUT and has_results
+        )
         return continues and bool(self._world.deaths.keys() - {own.host})
 
     def may_restart(self, own: Publisher) -> bool:

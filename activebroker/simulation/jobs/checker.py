@@ -70,7 +70,7 @@ class Checker:
             self._expected.append(expect(link, rows, letters, chain.job.jumps))
 
     def _published(self, root: str) -> list[Row]:
-        return [row for own in self._publishers.all if own.root == root for row in own.rows]
+        return [row for own in self._publishers.all if own.root == root for row in own.sent]
 
     def _origins(self, trace: str) -> list[Origin]:
         return [self._publishers.origins[each] for each in origins_of(trace)]
@@ -80,6 +80,12 @@ class Checker:
             for wrong in self._read(reader):
                 kind, _, what = wrong.partition(": ")
                 yield f"{kind}: {reader.name}: {what}"
+        for own in self._publishers.all:
+            if (spooled := own.spooled) and spooled.lane:
+                count, counted = len(spooled.dropped), spooled.lane.record.dropped
+                self._world.counts["events dropped"] += count
+                if count > counted or (counted and not self._job.drops):
+                    yield f"dropped: the spool of {own.name} counts {counted} of {count} events"
         for row in self._chain.failed:
             self._completed("a dead letter", row)
         for depth, link in enumerate(self._chain.links):
@@ -121,10 +127,10 @@ class Checker:
 
     def _awaits_all(self, depth: int) -> bool:
         """Whether an aligned filter has waited for every supplier, from the first event on."""
-        link, deaths = self._chain.links[depth], self._world.deaths
+        link = self._chain.links[depth]
         if self.lossy or self._job.numbered or not self._has_known_times(depth):
             return False
-        was_away = any(e.host in deaths if e.host else deaths for e in self._publishers.all)
+        was_away = any(self._losses.was_away(e) for e in self._publishers.all if not e.spooled)
         return link.declares or not (link.idles or was_away or depth >= self._job.live)
 
     # --- events -------------------------------------------------------------------------------
@@ -229,7 +235,11 @@ class Checker:
         """A supplier that is cut off serves a new subscriber only from its return."""
         return reader.since == ALWAYS or any(
             each.at > reader.since
-            and (each.is_last or each.publisher.host not in self._world.deaths)
+            and (
+                each.is_last
+                or each.publisher.spooled
+                or each.publisher.host not in self._world.deaths
+            )
             for each in self._origins(row.trace)
         )
 

@@ -11,6 +11,7 @@ from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
 from activebroker.routing.policies import ROUTERS
 from activebroker.simulation.features import Feature, draw_features
+from activebroker.simulation.jobs.devices import with_devices
 from activebroker.simulation.model.job import (
     ALIGNED,
     FUNCTIONS,
@@ -106,7 +107,8 @@ def draw_job(
         options = replace(options, shared_from=rng.choice((1, 2)) if job.crowd else 1)
     if F.FIELDS in features:
         job = replace(job, fields=rng.randrange(1, 1000))
-    return Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
+    scenario = Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
+    return with_devices(scenario, features)
 
 
 def _crowd(rng: random.Random, features: frozenset[Feature]) -> tuple[Narrow, ...]:

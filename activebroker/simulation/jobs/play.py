@@ -67,6 +67,7 @@ BY_COUNTS = {
     F.LAGGING: "returns to a stream",
     F.UNDECIDED: "undecided rows",
     F.FIELDS: "projected events checked",
+    F.SPOOL: "events spooled with a broker",
 }
 
 
@@ -233,6 +234,7 @@ class Play:
         """New events reach every reader, though no channel is closed."""
         yield LOOK
         publishers = self._publishers
+        yield from publishers.flush_spools()
         if lost := sum(len(e.rows) for e in publishers.all if self._losses.may_fall_behind(e)):
             publishers.publish_last(range(-min(2 * lost, 140), 0))
         count = 1 + 3 * sum(each.kind in ALIGNED for each in self._job.links)
@@ -241,6 +243,7 @@ class Play:
         for first in range(0, count, size):
             publishers.publish_last(range(first, first + size))
             yield LOOK
+        yield from publishers.flush_spools()
         # An aligned filter may wait for a supplier that has died until its channel is closed.
         is_held = self._job.has(*ALIGNED) and any(map(self._losses.is_cut, publishers.all))
         if {each.root for each in publishers.open} == set(publishers.roots) and not is_held:
@@ -257,6 +260,7 @@ class Play:
             root = self._chain.channels[name]
             root.closed = root.lasted = True
             yield from self._programs.insist(CloseChannel(name))
+        self._publishers.close_spools()
         while any(each.there and not each.intake.ended for each in self._users.consumers):
             yield LOOK
         while self._job.sink and not self._readers.store.finished:
@@ -348,6 +352,7 @@ class Play:
                 e.narrow.by == "where" and e.batches() for e in self._readers.all if e.narrow
             ),
             F.SLOW: world.slow,
+            F.FULL_SPOOL: world.counts["waits for a full spool"] + world.counts["events dropped"],
             F.LEASE: world.options.lease,
         }
         has |= {feature: job.has(*kinds) for feature, kinds in BY_KINDS.items()}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from itertools import dropwhile
 from typing import NamedTuple
 
@@ -64,8 +64,11 @@ from activebroker.simulation.model.job import (
 from activebroker.simulation.model.scenario import SOURCE_NAMES, Options, Step
 from activebroker.simulation.model.systems import Topic
 from activebroker.simulation.world.host import Host
+from activebroker.simulation.world.spools import Spooled
 from activebroker.simulation.world.user_records import Supplier
 from activebroker.simulation.world.users import pick
+from activebroker.spool.lane import Lane
+from activebroker.spool.lanes import Lanes
 
 UNGATED = "log", "pattern", "interval_join"
 LAST_TIME = 2 * MAX_JUMP  # the last events begin here, after all others
@@ -80,6 +83,13 @@ class Publisher:
     supplier: Supplier | None = None
     rows: list[Row] = field(default_factory=list)
     acknowledged: int = 0  # so many of them
+    spooled: Spooled | None = None  # in place of `supplier`
+
+    @property
+    def sent(self) -> list[Row]:
+        """Its rows, without those that its spool has dropped before any node had them."""
+        unsent = self.spooled.dropped - self.spooled.fed if self.spooled else ()
+        return [row for number, row in enumerate(self.rows) if number not in unsent]
 
 
 class Origin(NamedTuple):
@@ -174,6 +184,9 @@ class Publishers:
         for name in SOURCE_NAMES[: self._options.sources] if self._options.restarts else ():
             yield from self.open_roots(name)
         for own in (each for each in self.all if each.host and each.name != BATCHES):
+            if own.host in self._world.spools:
+                yield from self._open_lane(own)
+                continue
             outlet = yield from self._programs.insist(
                 OpenSupplier(own.root, own.name, ""), own.host
             )
@@ -182,6 +195,39 @@ class Publishers:
             own.supplier = Supplier(root, own.name, host, outlet, supply)
             root.supplied_at.add(host.name)
             self._programs.users.suppliers.append(own.supplier)
+
+    def _open_lane(self, own: Publisher) -> Script[None]:
+        def open(lanes: Lanes) -> Lane:
+            order = CAUSAL if self._options.causal and own.root == LEFT else None
+            return lanes.open(own.root, own.name, READING, order=order)
+
+        def killed(count: int) -> None:
+            del own.rows[count:]
+
+        spool = self._world.spools[own.host]
+        spool.options = replace(spool.options, max_bytes=self._job.spool_bytes)
+        if self._job.drops:
+            spool.options = replace(spool.options, when_full="drop_oldest")
+        spooled = own.spooled = spool.suppliers[own.root, own.name] = Spooled(open, killed)
+        self._chain.channels[own.root].supplied_at.add(own.host)
+        spool.wake()
+        while spooled.lane is None or not spooled.lane.record.fabric:
+            yield LOOK
+
+    def flush_spools(self) -> Script[None]:
+        """From now on they drop nothing."""
+        for name, spool in self._world.spools.items():
+            spool.options = replace(spool.options, when_full="block")
+            while not all(each.is_settled for each in spool.suppliers.values()):
+                if self._world.has_no_token(name):
+                    break
+                yield LOOK
+
+    def close_spools(self) -> None:
+        for spool in self._world.spools.values():
+            for own in spool.suppliers.values():
+                own.closed = own.keeps = True
+            spool.wake()
 
     def add_source(self) -> Script[None]:
         if self._options.partitions:
@@ -198,6 +244,11 @@ class Publishers:
 
     def close(self, step: Step) -> Script[None]:
         """One supplier of the first root stays."""
+        device = pick([each for each in self.all[1:] if each.root == LEFT], step.object)
+        if device and device.spooled:
+            device.spooled.closed = True
+            self._world.spools[device.host].wake()
+            return
         others = [each.supplier for each in self.all[1:] if each.root == LEFT and each.supplier]
         if (
             (own := pick(others, step.object))
@@ -233,7 +284,12 @@ class Publishers:
         def is_open(own: Supplier) -> bool:
             return not own.over or (own.host.rejoining and not own.closed)
 
-        return [each for each in self.all if each.supplier is None or is_open(each.supplier)]
+        ended = [e for e in self.all if e.spooled and (e.spooled.closed or self._is_barred(e))]
+        ended += [each for each in self.all if each.supplier and not is_open(each.supplier)]
+        return [each for each in self.all if each not in ended]
+
+    def _is_barred(self, own: Publisher) -> bool:
+        return self._world.has_no_token(own.host)
 
     def _draw(self, own: Publisher) -> tuple[int, int, int]:
         """The time, group and gate of an event."""
@@ -272,6 +328,9 @@ class Publishers:
             supplier.host.pump(supplier.outlet)
             if self._random.random() < 0.3 and is_ready(supplier.host) and not supplier.waits:
                 self._programs.start(self._flush(own, supplier))
+        elif own.spooled:
+            own.spooled.waiting.append(encode(READING, readings, own.name, first, 0))
+            world.spools[own.host].wake()
         elif own.name == BATCHES:
             self._batches.append(encode(READING, readings, BATCHES, begin_of(self._number)[1], 0))
             self._number += 1
@@ -324,7 +383,11 @@ class Publishers:
     # --- other steps --------------------------------------------------------------------------
 
     def offload(self, step: Step) -> Script[None]:
-        ready = [each for each in self._programs.users.suppliers if is_ready(each.host)]
+        hosts, channels = self._world.hosts, self._chain.channels
+        devices = [
+            Supplier(channels[e.root], e.name, hosts[e.host]) for e in self.open if e.spooled
+        ]
+        ready = [e for e in (*self._programs.users.suppliers, *devices) if is_ready(e.host)]
         if (own := pick([each for each in ready if not each.over], step.object)) is None:
             return
         own.channel.relayed = True

@@ -131,6 +131,8 @@ class Job:
     blooms: bool = False  # their keys go upstream as a Bloom filter, however few they are
     crowd: tuple[Narrow, ...] = ()
     fields: int = 0  # a seed for the fields of its subscriptions; 0: they want all
+    spool_bytes: int = 1 << 30
+    drops: bool = False  # a full spool does; otherwise its suppliers wait
 
     @property
     def tables(self) -> list[str]:

@@ -61,6 +61,15 @@ class MemoryLog:
     def nbytes(self) -> int:
         return sum(each.batch.nbytes for each in self.records if each.batch is not None)
 
+    @property
+    def written(self) -> int:
+        """`next`, once it is opened again."""
+        return _after(self._left, self.next)
+
+    def oldest(self) -> tuple[int, int | None]:
+        """Each record is a complete segment."""
+        return _after(self.records[:1], self.first), 1
+
     def open(self) -> Offsets:
         self._pending.clear()
         self._raise_if(FAILING, DAMAGED)

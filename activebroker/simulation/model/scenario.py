@@ -89,6 +89,8 @@ FaultKind = Literal[
     "data",
     "wipe",
     "freeze",
+    "isolate",
+    "spool",
 ]
 FRAME_FAULTS = ("drop", "repeat", "delay", "overtake")  # what happens to single frames
 HOST_FAULTS = ("crash", "restart", "pause", "cut", "slow")
@@ -138,6 +140,7 @@ class Options:
     cost: float = 0.0  # seconds that a filter which counts or groups takes for an event
     burst: int = 1  # times the events that a step publishes
     shared_from: int = 0  # so many flows to one node share a stream; 0: as usual
+    spools: tuple[str, ...] = ()  # the hosts that have one
 
     @property
     def brief(self) -> float:
@@ -201,6 +204,9 @@ class Fault:
 
     A "data" makes a broker's data directory full or failing for those seconds; `other` picks. A
     "wipe" crashes a broker, which is back with an empty one; unless that loses the majority.
+
+    An "isolate" cuts the host off from all others. A "spool" makes the disk of its spool full or
+    failing; `other` picks.
 
     A "claim" is of another process for the host's name: for as long as that answers, in vain.
 

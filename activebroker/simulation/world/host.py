@@ -24,6 +24,7 @@ from activebroker.node.inputs import (
     FrameArrived,
     InletOpened,
     Input,
+    RecordsRead,
     RequestMade,
     SharedConsumed,
     SupplierDrained,
@@ -49,6 +50,7 @@ from activebroker.simulation.model.scenario import HUB
 from activebroker.simulation.world.data_directories import DataThread
 from activebroker.simulation.world.network import Network
 from activebroker.simulation.world.source_readers import ReaderThread
+from activebroker.simulation.world.spools import SpoolThread
 from activebroker.simulation.world.timeline import Course
 from activebroker.simulation.world.workers import Workers
 
@@ -64,6 +66,7 @@ class Surroundings(Course, ABC):
     """What a host is in, and tells what becomes of it."""
 
     network: Network
+    spools: dict[str, SpoolThread]
 
     @abstractmethod
     def watch(self, host: Host) -> None:
@@ -109,6 +112,7 @@ class Host:
         for type_ in (ITEM, TOUCHY):  # what a program that uses the channel knows
             self.registry.register(type_)
         self.node: Node
+        self.spool = world.spools.get(self.name)
         self.workers = Workers(world, self)
         self.disk: DataThread | None = None
         if world.options.replicated:
@@ -133,7 +137,8 @@ class Host:
         self.paused = False
         self.slow_until = 0.0
         self.supplies: dict[int, Supply] = {}
-        self.partitions: dict[int, Partition] = {}  # of sources, by outlet
+        self.partitions: dict[int, Partition] = {}  # of sources and spools, by outlet
+        self._backlogs: dict[int, tuple[Partition, int]] = {}  # that the node waits for
         self.readers: Readers = Readers(
             lambda order: ReaderThread(world, self, order).reader, self.post
         )
@@ -295,8 +300,16 @@ class Host:
             None if self.paused or self.node.orphaned else self.node.plane.outlets.get(outlet_id)
         )
         if outlet is not None and outlet_id in self.partitions:
-            for input in self.partitions[outlet_id].inputs(outlet):
+            partition = self.partitions[outlet_id]
+            for input in partition.inputs(outlet):
+                if self.spool and self.alive and isinstance(input, RecordsRead) and input.batch:
+                    names = partition.channel, partition.supplier
+                    self.spool.note_fed(names, input.batch.seqs.tolist())
                 self.give(input)
+        for number, (partition, upto) in list(self._backlogs.items()):
+            if partition.backlog.start >= upto or partition.error is not None:
+                del self._backlogs[number]
+                self.post(BacklogTaken(number))
         if (supply := self.supplies.get(outlet_id)) is None:
             return  # it is not attached yet
         while supply.waiting and supply.closed is None and self.alive and not self.paused:
@@ -402,7 +415,10 @@ class Host:
         intake.ended_at = self.world.env.now
 
     def _take_backlog(self, effect: fx.TakeBacklog) -> None:
-        if (supply := self.supplies.get(effect.outlet)) is None:
+        partition = self.partitions.get(effect.outlet)
+        if partition is not None and partition.backlog and partition.error is None:
+            self._backlogs[effect.number] = partition, partition.backlog.stop
+        elif (supply := self.supplies.get(effect.outlet)) is None:
             self.post(BacklogTaken(effect.number))
         else:
             supply.backlogs[effect.number] = supply.taken + len(supply.waiting)
@@ -427,6 +443,7 @@ class Host:
             supply.close(effect.finished)
         elif (partition := self.partitions.pop(effect.outlet, None)) is not None:
             partition.close(effect.error or Closed("Its outlet has ended."))
+            self.pump(effect.outlet)
         else:
             self._closed_outlets[effect.outlet] = effect.finished
 

@@ -36,12 +36,33 @@ class Process(Protocol):
     def read_to(self, partition: Partition) -> None: ...
 
 
-class ReaderThread:
+class Requests:
+    """What a thread may ask of its node."""
+
+    def __init__(self, world: Course, host: Process) -> None:
+        self.name, self.post, self.supply = host.name, host.post, host.read_to
+        self._world, self._host = world, host
+
+    @property
+    def is_lost(self) -> bool:
+        return bool(self._host.node.orphaned) or not self._host.alive
+
+    def now(self) -> float:
+        return self._world.env.now
+
+    def ask(self, body: CallBody, patience: float) -> Future[Any]:
+        return _future(partial(self._host.request, body))
+
+    def sync(self, outlet: int) -> Future[Any]:
+        return _future(partial(self._host.sync, outlet))
+
+
+class ReaderThread(Requests):
     """See `activebroker.io.driver.host.Host`."""
 
     def __init__(self, world: Course, host: Process, order: StartSource) -> None:
-        self.name, self.post, self.supply = host.name, host.post, host.read_to
-        self._world, self._host, self._order = world, host, order
+        super().__init__(world, host)
+        self._order = order
         self._turn = 0  # only the step that was scheduled last is taken
         self.reader = Reader(order, self)
         self._steps = self.reader.run()
@@ -49,25 +70,12 @@ class ReaderThread:
         world.counts["sources started"] += 1
         self.wake()
 
-    @property
-    def is_lost(self) -> bool:
-        return bool(self._host.node.orphaned)
-
-    def now(self) -> float:
-        return self._world.env.now
-
     def time_ns(self) -> int:
         return 0
 
     def make(self) -> tuple[Source, EventType]:
         topic = self._world.systems[self._order.spec.name]
         return TopicSource(topic), topic.type
-
-    def ask(self, body: CallBody, patience: float) -> Future[Any]:
-        return _future(partial(self._host.request, body))
-
-    def sync(self, outlet: int) -> Future[Any]:
-        return _future(partial(self._host.sync, outlet))
 
     def wake(self) -> None:
         self._after(self._world.work_time())

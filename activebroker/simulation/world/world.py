@@ -41,6 +41,7 @@ from activebroker.simulation.world import registrars
 from activebroker.simulation.world.host import NOTHING, Host, Surroundings
 from activebroker.simulation.world.move_kinds import Kinds
 from activebroker.simulation.world.network import Network, calm
+from activebroker.simulation.world.spools import SpoolThread
 from derivation.machine import Machine
 
 DRAINS = 1.0  # seconds, at most, until a process that has left ends
@@ -82,6 +83,7 @@ class World(Surroundings):
     ) -> None:
         super().__init__(rng, options, record)
         self.kinds = Kinds()
+        self.spools = {name: SpoolThread(self, name) for name in options.spools}
         # How often a filter's process has crashed, by channel and by the inputs of its checkpoint.
         self.crashes: Counter[tuple[str, frozenset[tuple[str, Offset]]]] = Counter()
         self.killed_with: Counter[str] = Counter()  # how often a filter has killed it, by channel
@@ -258,6 +260,8 @@ class World(Surroundings):
         self.note("fault", name, "crash")
         self.deaths.setdefault(name, self.env.now)
         self.end_process(host)
+        if host.spool is not None:
+            host.spool.kill()
         if self.options.noticed:
             self.soon(self.options.noticed, lambda _: self._notice(host))
 
@@ -387,9 +391,12 @@ class World(Surroundings):
 
     def gives_up(self, name: str) -> bool:
         """A member's process does, once its token is revoked or lost with the fabric."""
-        if has_no_token := name in self.revoked or bool(self.era and member_of(name)):
+        if has_no_token := self.has_no_token(name):
             self.hosts[name].rejoining = False
         return has_no_token
+
+    def has_no_token(self, name: str) -> bool:
+        return name in self.revoked or bool(self.era and member_of(name))
 
     def log(self, host: str, path: str) -> MemoryLog:
         return self._logs.setdefault((host, path), MemoryLog(self.options.replays))
@@ -483,6 +490,8 @@ class World(Surroundings):
             self.violations += [each for each in self.inspect(host) if each not in self.violations]
         if isinstance(host.node, ReplicatedNode):
             self._watch_registrar(host.node)
+        if host.spool is not None and host.joined and host.spool.process is not host:
+            host.spool.use(host, f"fabric {self.era}")
         if has_used_fold(host.node):
             self.counts["inputs with used folds"] += 1
         if self._crashed and host.name in self.hubs:

@@ -1,0 +1,62 @@
+"""Adds devices and sites to a job. They have their own random stream, so other jobs stay alike."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+from activebroker.simulation.features import Feature
+from activebroker.simulation.model.job import MEMBERS_HOST
+from activebroker.simulation.model.scenario import (
+    SOURCE_NAMES,
+    Fault,
+    FaultKind,
+    Scenario,
+    Step,
+)
+
+F = Feature
+LONG = 14.0  # seconds of silence, after which a process has lost its fabric
+
+
+def with_devices(scenario: Scenario, features: frozenset[Feature]) -> Scenario:
+    draw = _Draw(scenario, features)
+    if F.SPOOL in features:
+        draw.spools()
+    steps = tuple(sorted(draw.steps, key=lambda step: step.at))
+    return Scenario(scenario.seed, draw.options, steps, tuple(draw.faults), draw.job)
+
+
+class _Draw:
+    def __init__(self, scenario: Scenario, features: frozenset[Feature]) -> None:
+        assert scenario.job is not None
+        self.options, self.job = scenario.options, scenario.job
+        self.steps, self.faults = list(scenario.steps), list(scenario.faults)
+        self._rng, self._has = random.Random(f"devices {scenario.seed}"), features.__contains__
+        self._turn = 12 * self.options.slowest + 0.02
+        self._first = self.options.brokers + 1  # the number of the first host with suppliers
+
+    def spools(self) -> None:
+        pick, options = self._rng.choice, self.options
+        hosts = SOURCE_NAMES[: pick((1, options.sources, options.sources))]
+        self.options = replace(options, spools=(*hosts, *[MEMBERS_HOST] * options.members))
+        self.job = replace(self.job, suppliers=self.job.suppliers or 1)
+        devices = range(self._first, self._first + len(hosts))
+        self._add(0.6, "crash", pick(devices), 0.002, 0.05, 0.5, 3.0, LONG)
+        self._add(0.15, "crash", pick(devices), 0.05, 0.5)
+        self._add(0.25, "isolate", pick(devices), 2.0, LONG, LONG)
+        if self._has(F.FULL_SPOOL):
+            size = pick((1, 300, 1000)) + 4 * options.blob
+            self.job = replace(self.job, spool_bytes=size, drops=pick((False, True)))
+            self._add(0.6, "spool", pick(devices), 0.3, 2.0, 8.0)
+
+    def _add(self, chance: float, do: FaultKind, host: int, *lengths: float) -> None:
+        """A fault beside another step or fault, with events before it, during it and after it."""
+        rng, pick, turn = self._rng, self._rng.choice, self._turn
+        if rng.random() < chance:
+            times = [each.at for each in self.steps] + [each.at for each in self.faults]
+            at, seconds = pick(times) + pick((turn, turn, 2.0)) * rng.random(), pick(lengths)
+            self.faults.append(Fault(at, do, host, rng.randrange(64), seconds, again=True))
+            for start in (max(0.0, at - turn / 2), at + seconds * rng.random(), at + seconds):
+                first, size = rng.randrange(64), pick((1, 3, 5))
+                self.steps.append(Step(start, "publish", 0, first, size, 0, 3, turn))
