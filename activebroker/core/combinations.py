@@ -62,6 +62,8 @@ class Feature(Enum):
     UNTYPED = "an untyped channel"
     SOURCE = "a source"
     RELAY = "a relay"
+    AT_DEVICE = 'a filter at `"supplier"` in a process with a spool'
+    ABSENT_DEVICE = "state at a device that is away"
     CONSUMER_GROUP = "a named subscription"
     FILTER_BESIDE = 'a filter derived from this one at `"supplier"`'
     TOO_FEW_KEY_GROUPS = "fewer key groups than brokers"
@@ -129,6 +131,18 @@ REFUSALS = (
         "a supplier cannot take back what it has handed to a relay",
         "Move the filter to the relay's broker, or offload named `consumers=`",
         Cause.RELAYED,
+    ),
+    Refusal(
+        (F.MOVE, F.UPGRADE),
+        (F.ABSENT_DEVICE,),
+        "only the device's spool has that state",
+        "Wait until the device runs the filter again, forget the device, or derive a new channel",
+    ),
+    Refusal(
+        (F.AT_DEVICE,),
+        (F.SHARED_OBJECTS, F.KEY_GROUPS),
+        "such a filter needs its checkpoints in the directory",
+        "Run the filter at a broker",
     ),
     Refusal(
         (F.MOVE,),

@@ -28,7 +28,7 @@ from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.sources import SourceOrder
 from activebroker.protocol.specs import Had, Offset, Offsets, Since
-from activebroker.protocol.stage_spec import StageSpec
+from activebroker.protocol.stage_spec import Savepoint, StageSpec
 from activebroker.protocol.timers import Timer
 from derivation.protocol import State
 
@@ -309,6 +309,16 @@ class DropBlocks(Struct, frozen=True):
     names: tuple[str, ...]
 
 
+class UseSpool(Struct, frozen=True):
+    """Read a checkpoint; or write a `savepoint`, after the blocks before it are stored; or delete
+    those that begin with the key, except the ones that it `keeps`. `SpoolUsed` answers."""
+
+    stage: int
+    key: str
+    savepoint: Savepoint | None = None
+    keeps: frozenset[str] | None = None
+
+
 class ReadAhead(Struct, frozen=True):
     """Unpickle a state of a channel's filter, for a move to come; `StateRead` answers. Without an
     envelope, drop what was read, and do not answer."""
@@ -390,6 +400,7 @@ Effect = (
     | StoreBlock
     | ReadBlock
     | DropBlocks
+    | UseSpool
     | ReadAhead
     | StoreData
     | GiveHelp

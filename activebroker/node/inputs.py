@@ -21,6 +21,7 @@ from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.portions import PortionRun
 from activebroker.protocol.specs import Offsets
+from activebroker.protocol.stage_spec import Savepoint
 from activebroker.protocol.status import Activity, Usage
 from activebroker.protocol.timers import Timer
 from activebroker.protocol.totals import OTHER
@@ -250,6 +251,15 @@ class StateRead(Struct, frozen=True):
     channel: str
 
 
+class SpoolUsed(Struct, frozen=True):
+    """The answer to `UseSpool`."""
+
+    stage: int
+    savepoint: Savepoint | None = None
+    blocks: dict[str, bytes] = {}
+    error: str = ""
+
+
 class BlockStored(Struct, frozen=True):
     name: str
     nbytes: int
@@ -322,6 +332,7 @@ Input = (
     | StateSnapshotted
     | StateRestored
     | StateRead
+    | SpoolUsed
     | BlockStored
     | BlockRead
     | StateFailed

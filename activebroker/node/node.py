@@ -64,6 +64,7 @@ from activebroker.node.inputs import (
     RequestMade,
     SharedConsumed,
     SourceDriven,
+    SpoolUsed,
     StageMeasured,
     StateRead,
     SupplierDrained,
@@ -230,6 +231,8 @@ class Node(Components):
                 self.stages.measured(input)
             case BlockStored() | BlockRead():
                 self.plane.blocks.driver_answered(input)
+            case SpoolUsed():
+                self.stages.spooled.spool_answered(input)
             case StateRead():
                 self.stages.holds.read(input)
             case DataStored(answer):
@@ -307,6 +310,8 @@ class Node(Components):
                 self.registry.resolve(description)
             case CutsStored(stage_id):
                 self.stages.cuts_stored(stage_id)
+            case CheckpointStored(stage_id) if stage_id in self.stages.spooled:
+                self.stages.spooled.directory_answered(stage_id)
             case CheckpointStored(stage_id, floor):
                 self.stages.checkpoint_stored(stage_id, floor)
             case TablesPinned():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, assert_never
 
 from msgspec.structs import replace
@@ -31,6 +32,7 @@ from activebroker.node.inputs import (
     LogAppended,
     LogOpened,
     LogRead,
+    SpoolUsed,
     StageChanged,
     StageLoaded,
     StateFailed,
@@ -66,6 +68,7 @@ from activebroker.protocol.orders import (
     OpenFlow,
     OpenOutlet,
     Order,
+    PruneSpool,
     RelayNotice,
     ReleaseInlet,
     ReportLog,
@@ -136,6 +139,8 @@ class Orders:
                 self.switches.carry_out(order, done)
             case _ if isinstance(order, SourceOrder):
                 self.connectors.carry_out(order, done)
+            case Deploy(spec) if spec.spooled:
+                self._stages.spooled.read(spec, partial(self._resume, spec, done))
             case Deploy(spec, unconnected):
                 self._deploy(spec, unconnected, done)
             case CopyAhead():
@@ -162,7 +167,13 @@ class Orders:
     def driver_answered(self, answer: Answer) -> None:
         """Continue after what the driver has done for a stage; the stage may be gone meanwhile."""
         stage = self._plane.stages.get(answer.stage)
+        resumes = self._stages.spooled.is_resuming
         match answer:
+            case StageLoaded(stage_id, None) if resumes(stage_id):
+                pass
+            case StageChanged() | StateSnapshotted() | StateFailed() if resumes(answer.stage):
+                if (why := self._stages.spooled.stepped(answer)) or not resumes(answer.stage):
+                    self._loaded(answer.stage, why)
             case StageLoaded(stage_id, error, opened):
                 if isinstance(stage, LogStage) and opened is not None:
                     stage.begin_log(opened)
@@ -282,6 +293,8 @@ class Orders:
             case ForgetSaved(stage_id):
                 if (stage := self._plane.stages.get(stage_id)) is not None:
                     self._stages.forget_saved(stage)
+            case PruneSpool():
+                self._stages.spooled.prune(order)
             case KeepStage(stage_id, change):
                 stage = self._plane.stages.get(stage_id)
                 if kept := stage is None or stage.changer.cancel(change):
@@ -315,7 +328,9 @@ class Orders:
     def _deploy(self, spec: StageSpec, unconnected: bool, done: Done) -> None:
         stage = self._stages.open(spec)
         # A log knows what it has, and takes what a supplier publishes again.
-        stage.inlet.anew |= spec.checkpoint is None and not isinstance(stage, LogStage)
+        stage.inlet.anew |= spec.checkpoint is None and not (
+            spec.spooled or isinstance(stage, LogStage)
+        )
         if isinstance(spec.role, RelayRole):  # it has nothing to load
             self._stages.start(stage)
             done(None, None)
@@ -329,12 +344,33 @@ class Orders:
         if spec.checkpoint is not None and spec.checkpoint.state:
             self._stages.holds.recover(stage, spec.checkpoint.state, lambda: self._start(spec.id))
 
+    def _resume(self, spec: StageSpec, done: Done, found: SpoolUsed) -> None:
+        """Deploy a filter at a device, from what its spool has."""
+        spooled, start = self._stages.spooled, found.savepoint or spec.seed
+        self.deploying[spec.id] = done
+        if found.error:
+            self._loaded(spec.id, f"its checkpoint cannot be read: {found.error}")
+        elif start is None:
+            self._deploy(spec, False, done)
+        else:
+            stage = self._stages.open(replace(spec, checkpoint=start.checkpoint, seed=None))
+            self._plane.blocks.put(
+                {n: e for n, e in found.blocks.items() if self._plane.blocks.lacks(n)}
+            )
+            self._context.effects.append(LoadStage(spooled.resume(stage.spec, start)))
+            if start.checkpoint.saved:
+                stage.replay.resume(start.checkpoint.saved, self._context.registry)
+            if state := start.checkpoint.state:
+                self._stages.holds.recover(stage, state, partial(spooled.restored, spec.id))
+
     def _start(self, stage_id: int) -> None:
         """Start a stage once its filter is loaded, the blocks of its state are here, and the
         subscribers for the output that its checkpoint may bring."""
         waits = stage_id in self.deploying or self._plane.blocks.fetching(("restore", stage_id))
         stage = self._plane.stages.get(stage_id)
-        if stage is not None and not waits and stage_id not in self._unconnected:
+        if stage is not None and stage.spec.spooled and stage.spec.checkpoint is not None:
+            self._stages.spooled.when_fed(stage, partial(self._stages.start, stage))
+        elif stage is not None and not waits and stage_id not in self._unconnected:
             self._stages.start(stage)
 
     def _loaded(self, stage_id: int, error: str | None) -> None:

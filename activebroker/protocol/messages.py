@@ -127,6 +127,7 @@ class CheckpointTaken(Message, frozen=True):
     updates: tuple[Update, ...] = ()  # of shared objects: they count if the checkpoint does
     replayed: Replayed | None = None  # so do the dead letters whose effects it has
     unsaved: bool = False  # the filter's snapshot fails, so the checkpoint has no state
+    spooled: bool = False  # it stays in a spool, and only waits for the dead letters before it
 
 
 class CheckpointStored(Message, frozen=True):

@@ -86,6 +86,13 @@ class ForgetSaved(Request, frozen=True):
     stage: int
 
 
+class PruneSpool(Request, frozen=True):
+    """Delete the checkpoints whose names have a prefix, except these."""
+
+    prefix: str
+    keeps: tuple[str, ...]
+
+
 class FinishFlow(Request, frozen=True):
     """The derived channel that the flow feeds was closed: end the flow after what it was given."""
 
@@ -404,6 +411,7 @@ Order = (
     | CloseFlow
     | ForgetSubscriber
     | ForgetSaved
+    | PruneSpool
     | FinishFlow
     | AwaitBacklog
     | AwaitInput

@@ -57,6 +57,7 @@ class Member(msgspec.Struct, frozen=True, omit_defaults=True):
     data: DataId | None = None
     # An invited member's broker. It is not `is_broker`, so only users choose it as a place.
     is_guest: bool = False
+    spool: str = ""  # the id of its spool, which has the checkpoints of its filters at "supplier"
     gateway: bool = False  # a broker that is dialled only from inside its site
     via: str = ""  # the gateway through which it has joined
     heartbeat: Annotated[float, msgspec.Meta(ge=HEARTBEAT, le=LONGEST_HEARTBEAT)] = HEARTBEAT

@@ -27,6 +27,13 @@ class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
     repeats: bool = False  # the filter was recovered, and may not have had all retained events
 
 
+class Savepoint(msgspec.Struct, frozen=True):
+    """A checkpoint, with the version of the filter that has made it."""
+
+    envelope: Envelope
+    checkpoint: Checkpoint
+
+
 class StageSpec(msgspec.Struct, frozen=True):
     """A role at a place. The stage's inlet and outlet have its id."""
 
@@ -49,6 +56,8 @@ class StageSpec(msgspec.Struct, frozen=True):
     # `handlers/stopped_upgrades.py`.
     successor: Envelope | None = None
     durable: bool = False  # its fabric has data directories
+    spooled: str = ""  # the name of its checkpoint in the spool of its process
+    seed: Savepoint | None = None  # to continue from, if the spool has none
 
     @property
     def known_as(self) -> str:

@@ -92,7 +92,12 @@ class EffectDispatcher:
                 self.stages.do(effect)
             case effects.OpenLog() | effects.AppendLog() | effects.ReadLog():
                 self.stages.do(effect)
-            case effects.StoreBlock() | effects.ReadBlock() | effects.DropBlocks():
+            case (
+                effects.StoreBlock()
+                | effects.ReadBlock()
+                | effects.DropBlocks()
+                | effects.UseSpool()
+            ):
                 self.stages.store(effect)
             case effects.ReadAhead():
                 self.stages.read_ahead(effect)

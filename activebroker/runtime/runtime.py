@@ -124,13 +124,13 @@ class Runtime:
             self._effects = EffectDispatcher(self, key, engines, helpers, limits, data, on_failures)
         except RuntimeError as error:
             raise self._not_started(error) from error
-        stored = None
+        self.stages, stored = self._effects.stages, None
         if data is not None and head is not None:
-            blocks = self._blocks if directory == REGISTRAR else self._effects.stages.blocks
+            blocks = self._blocks if directory == REGISTRAR else self.stages.blocks
             try:
                 stored = load(data, head, blocks, key)
             except BaseException:
-                self._effects.stages.close()
+                self.stages.close()
                 transport.close()
                 raise
         how = self.registry, budget, before, era
@@ -160,7 +160,7 @@ class Runtime:
         try:
             self._thread.start()
         except RuntimeError as error:
-            self._effects.stages.close()
+            self.stages.close()
             raise self._not_started(error) from error
         _RUNNING.add(self)
 

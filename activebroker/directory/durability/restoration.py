@@ -19,6 +19,7 @@ from activebroker.directory.persistence.format import (
     CUT,
     LARGE_STATE,
     LOADED,
+    MOVED,
     OFFSETS,
     RETURNED,
     SHARED,
@@ -118,6 +119,7 @@ def _derived(
     channel.placement = Placement(stored.at, stored.asked, stored.instead, stored.returning)
     if isinstance(channel, Log):
         channel.number = stored.number
+    channel.recovery.generation, channel.recovery.behind = stored.generation, stored.behind
     if channel.recovers:
         # With an empty checkpoint, a filter takes what suppliers publish again.
         empty = NoCheckpoint.FRESH if isinstance(channel, Log) else Checkpoint({}, {}, {})
@@ -130,6 +132,9 @@ def _derived(
             channel.recovery.stretches[supplier] = decode(value, type=list[Stretch])
     else:
         channel.definition.restored = True  # it begins anew with its suppliers
+        if (moved := records.of(CODE, name).get(MOVED)) is not None:
+            channel.recovery.moved_as = decode(moved, type=Envelope)
+            channel.recovery.start = _checkpoint(records, name) or NoCheckpoint.MISSING
     for table, value in sorted(records.of(LOADED, name).items()):
         channel.recovery.loaded[table] = decode(value, type=int)
     if isinstance(channel, Keeper) and channel.checkpoint is not None:

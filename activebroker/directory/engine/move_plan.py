@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+
+from msgspec.structs import replace
 
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived, Inlet, Made, Relay, Root
@@ -13,11 +15,12 @@ from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet, Stage
 from activebroker.directory.model.roles import Sink
+from activebroker.directory.model.spools import devices_at, key_of
 from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.matching import union
 from activebroker.protocol.messages import PrepareMove, SwapFlows
 from activebroker.protocol.requests import Move, Offload
-from activebroker.protocol.specs import FlowSpec
+from activebroker.protocol.specs import UNPLACED, FlowSpec, Member, Offsets
 from activebroker.protocol.stage_spec import StageSpec
 from derivation.initiator import Begun, DeadlinePassed, GivenUp, Initiator
 from derivation.protocol import (
@@ -98,10 +101,18 @@ class PlannedMove:
 
 
 def plan_move(
-    graph: Graph, me: str, channel: Derived, nodes: list[str], engine: str, request: Move
+    graph: Graph,
+    me: str,
+    channel: Derived,
+    nodes: list[str],
+    engine: str,
+    request: Move,
+    spools: Mapping[str, Member] = {},
+    have: Mapping[int, Offsets] = {},
 ) -> PlannedMove:
     """Plan to move the filter of a derived channel to `nodes`; at "supplier" these are the nodes of
-    the outlets that feed it."""
+    the outlets that feed it. `spools` are those of them that keep its checkpoints. `have`: by
+    inlet, the output of absent devices, which the filter will make again."""
     parent = channel.parent
     old = list(channel.stages.values())
     old_outlets = [channel.outlets[stage.id] for stage in old]
@@ -140,6 +151,10 @@ def plan_move(
         # A stream that has ended has no flow, but its state belongs where its last events wait.
         former = {name: node for name, node in parent.root.former.items() if node in by_node}
         suppliers = list((former | dict(suppliers)).items())
+    if stays and parent.root.devices:  # the state of an absent one stays in the checkpoint
+        present = devices_at(parent.root, spools.values())
+        places = dict(suppliers) | dict.fromkeys(parent.root.devices, UNPLACED) | present
+        suppliers = list(places.items())
 
     new_outlets = {stage.node: Outlet(stage.id, stage.node) for stage in new}
     old_flows = [flow for outlet in old_outlets for flow in graph.out_of(outlet.id)]
@@ -153,7 +168,7 @@ def plan_move(
             began = channel.subscribers.get(inlet.subscriber, {})
             if stays:
                 began = parent.root.offsets_at(node, began)
-            outputs[node].append(flow.spec(after, began=began))
+            outputs[node].append(flow.spec(after, have.get(inlet.id), began=began))
 
     plan = Plan(
         move=graph.new_id(),
@@ -166,7 +181,11 @@ def plan_move(
         suppliers=tuple(suppliers) if local else (),
         saves=not recovered,
     )
-    if not recovered:
+    specs = {stage.node: stage_spec(channel, stage, recovers=True) for stage in new}
+    generation = graph.stream(plan.move)
+    for node in spools:
+        specs[node] = replace(specs[node], spooled=key_of(channel, generation))
+    if not recovered and not (old and channel.recovery.moved_as):
         # Without a stage it has done nothing yet.
         channel.recovery.start = NoCheckpoint.MISSING if old else NoCheckpoint.FRESH
 
@@ -175,6 +194,7 @@ def plan_move(
             graph.displace(channel, stage.id)
         channel.left.update({each.id: each for each in old_outlets if not each.drained})
         channel.placement = Placement(request.to, request.to, "", stays, channel.stages)
+        channel.recovery.generation, channel.recovery.moved_as = generation, None
         for stage in new:
             channel.stages[stage.id] = stage
             graph.add_outlet(channel, new_outlets[stage.node])
@@ -187,7 +207,7 @@ def plan_move(
     return PlannedMove(
         channel=channel,
         plan=plan,
-        stages={stage.node: stage_spec(channel, stage, recovers=True) for stage in new},
+        stages=specs,
         old_stages={stage.node: stage.id for stage in old},
         sources=sources,
         outputs=outputs,

@@ -9,6 +9,7 @@ from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
 from activebroker.core.timeouts import ORDER_TIMEOUT, PUSHDOWN_TIMEOUT
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change, in_groups
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.pushdown import Pushdown
@@ -16,6 +17,7 @@ from activebroker.directory.model.channels import Channel, Derived, Inlet
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.lost_subscriptions import has_waited_for
 from activebroker.directory.model.parts import Stage
+from activebroker.directory.model.spools import is_at_suppliers
 from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.protocol.messages import CallBody, ExpectFlow, Greet
 from activebroker.protocol.orders import (
@@ -81,6 +83,11 @@ class Wiring:
         whole: Offsets = {}
         if isinstance(channel, Derived) and new:
             whole = yield from self.pushdown.widen(channel)
+        resumed: set[int] = set()  # outlets of filters that may repeat output from a spool
+        if isinstance(channel, Derived) and is_at_suppliers(channel):
+            resumed = {o.id for o, _ in missing if device_filters.has_spool(self._context, o.node)}
+        known = (i for o, i in missing if o.id in resumed and i.subscriber not in new)
+        have = yield from device_filters.received(self._context, known)
         flows = [self.graph.connect(channel, outlet, inlet) for outlet, inlet in missing]
         joined = [(self.graph.relay_at(flow.outlet), flow.inlet.subscriber) for flow in flows]
         for relay, subscriber in joined:
@@ -104,6 +111,10 @@ class Wiring:
                 if flow.outlet.rereads:  # it may read again what was before the subscriber came
                     came = channel.subscribers.get(subscriber, {})
                     since = began = later(since, of_suppliers(came, [flow.outlet.supplier or ""]))
+            if flow.outlet.id in resumed and flow.inlet.id in have:
+                there = self._context, channel.root, flow.outlet.node
+                began = device_filters.own_offsets(*there, channel.subscribers.get(subscriber, {}))
+                since = later(began, device_filters.own_offsets(*there, have[flow.inlet.id]))
             calls.append((flow.outlet.node, OpenFlow(flow.spec(since=since, began=began))))
         self.expect(flows)
         # A source may be lost meanwhile: the consumer's request does not fail for that. It waits
@@ -153,8 +164,12 @@ class Wiring:
             self.greet([(node, channel.owner) for node in nodes])  # to report failures
             awaits = yield from Ask[bool](
                 [
-                    (each.node, Deploy(stage_spec(channel, each, channel.recovers)))
+                    (
+                        each.node,
+                        Deploy(device_filters.for_device(self._context, channel, each.node, spec)),
+                    )
                     for each in stages
+                    for spec in [stage_spec(channel, each, channel.recovers)]
                 ]
             )
         except ActiveBrokerError:
@@ -162,6 +177,7 @@ class Wiring:
                 self.graph.displace(channel, stage.id)
             yield from self.tidy((stage.node, Undeploy(stage.id)) for stage in stages)
             raise
+        device_filters.deployed(self._context, channel)
         if any(awaits):
             channel.recovery.awaits = True
             self._context.set_timer(("returned", channel.name), ORDER_TIMEOUT)

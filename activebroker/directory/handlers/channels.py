@@ -16,6 +16,7 @@ from activebroker.core.errors import (
     UnknownChannel,
     suggestion,
 )
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.announcements import announce, excuse
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
@@ -204,6 +205,7 @@ class Channels:
             for node, notice in log_notices(logs_of(self._graph, channel), [outlet]):
                 self._context.ask(node, notice)  # it arrives before the answer
             ask_all(self._context, notices_for(self._context, channel, outlet, body.again))
+        device_filters.prune(self._context, channel, [body.node])
         return outlet.id
 
     def close_supplier(self, body: CloseSupplier) -> Change[None]:

@@ -22,6 +22,7 @@ from activebroker.core.errors import (
     ReconfigurationFailed,
     UpgradeFailed,
 )
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.pushdown import Pushdown
@@ -97,6 +98,7 @@ def reconfigure(
         raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
     if body.upgrades:
         check(channel, body.envelope)
+        device_filters.check_upgrade(context, channel, body.envelope)
     if body.envelope.table != channel.envelope.table:
         raise InvalidFilter(f"Channel {channel.name!r}: a table cannot be changed. Make a new one.")
     check_tables(context, body.envelope)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from activebroker.core.errors import Cause
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.graph import Graph
@@ -48,6 +49,7 @@ def check(channel: Derived, envelope: Envelope) -> None:
 
 def accept(context: Context, channel: Derived, envelope: Envelope) -> None:
     """The new code is prepared: give the channel what that needs."""
+    channel.recovery.behind = tuple(device_filters.absent(context, channel))
     if not channel.hidden:
         add_version(channel, envelope.output)
     if envelope.shares and channel.shared is None:

@@ -31,6 +31,7 @@ from activebroker.protocol.letters import (
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 
 TALLY, LETTER, TYPE, SPAN = KINDS = "failures", "letter", "letter type", "failed span"
+RECENT_SPANS = 256  # that each report of a filter at a device is compared with
 MOST_SPANS = 10_000  # those of suppliers that never come back are never covered
 
 
@@ -125,8 +126,9 @@ class Ledger:
 
     # --- failures -----------------------------------------------------------------------------
 
-    def post(self, failures: Iterable[Failed], types: Types) -> None:
-        tally, doubted = self.tally, self._doubted()
+    def post(self, failures: Iterable[Failed], types: Types, repeats: bool = False) -> None:
+        """`repeats`: any recent failure may be among these, even if it is not in doubt."""
+        tally, doubted = self.tally, self._recent() if repeats else self._doubted()
         for name, each in types.items():
             if name not in self._of(TYPE):
                 self._put(TYPE, name, each)
@@ -243,6 +245,12 @@ class Ledger:
         """In the order of their ends."""
         spans = [(n, decoding.decode(v, type=Span)) for n, v in self._of(SPAN).items()]
         return dict(sorted(spans, key=lambda each: (each[1].upto, int(each[0]))))
+
+    def _recent(self) -> dict[str, Span]:
+        last, kept = self.tally.spans, self._of(SPAN)
+        names = (name for name in map(str, range(last - RECENT_SPANS, last + 1)) if name in kept)
+        spans = {name: decoding.decode(kept[name], type=Span) for name in names}
+        return {name: span for name, span in spans.items() if span.part == self._part}
 
     def _doubted(self) -> dict[str, Span]:
         spans = self._spans() if self.tally.doubts else {}

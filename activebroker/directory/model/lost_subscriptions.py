@@ -10,7 +10,7 @@ from activebroker.protocol.specs import UNPLACED, Had, Offsets, later
 def remember_lost(channel: Derived, inlet: Inlet) -> int | None:
     """A subscription is lost with its process, which may make it again. Returns the inlet of
     one that is forgotten instead."""
-    if channel.recovers:  # else the filter may begin anew, and count from the start
+    if channel.recovers or channel.root.devices:  # else the filter may count from the start again
         channel.recovery.away.pop(inlet.id, None)
         channel.recovery.away[inlet.id] = Had(
             inlet.incarnation, channel.subscribers.get(inlet.subscriber, {})

@@ -31,6 +31,7 @@ DEVICE = "device"  # a `Device`, by supplier
 STRETCHES, LOADED = "stretches", "loaded"  # of a filter that reads tables
 SOURCE, CURSOR = "source", "cursor"
 MEMBER, AUDIT = "member", "audit"  # of no channel: an `Invited` and an `AuditEntry`
+MOVED = "moved"  # the name of the code record that has `Recovery.moved_as`
 BASE = "base"  # the name of the record of shared objects that the numbered ones follow
 STREAMS = "fabric", "", "streams"  # kind, channel and name: a number above those of all streams
 
@@ -53,6 +54,8 @@ class Derivation(msgspec.Struct, frozen=True):
     sink: ConnectorSpec | None = None
     part: Part | None = None
     right: str = ""
+    generation: int = 0
+    behind: tuple[str, ...] = ()
 
 
 class Declaration(msgspec.Struct, frozen=True):

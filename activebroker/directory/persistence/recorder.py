@@ -21,6 +21,7 @@ from activebroker.directory.persistence.format import (
     CUT,
     LARGE_STATE,
     LOADED,
+    MOVED,
     OFFSETS,
     RETURNED,
     SHARED,
@@ -120,6 +121,10 @@ class Recorder:
         records, name = self._records, channel.name
         if isinstance(channel, Partitioner):
             records.replace(CUT, name, _records_of(channel.cuts))
+        if channel.recovery.moved_as is None:
+            records.delete(CODE, name, MOVED)
+        else:
+            records.put(CODE, name, MOVED, encoded(channel.recovery.moved_as))
         now = channel.checkpoint or Checkpoint({}, {}, {})
         saved = [Output(each.supplier, each.upto, each.type, each.buffers) for each in now.saved]
         records.replace(CHECKPOINT, name, {"": encode(saved)} if channel.checkpoint else {})
@@ -274,6 +279,8 @@ def _declaration(channel: Channel) -> Declaration:
         sink=channel.spec if isinstance(channel, Sink) else None,
         part=channel.part if isinstance(channel, Partitioned) else None,
         right=channel.definition.right,
+        generation=channel.recovery.generation,
+        behind=channel.recovery.behind,
     )
     versions = None if channel.versions is channel.parent.versions else tuple(channel.versions)
     return Declaration(channel.type, versions, derivation=derivation)

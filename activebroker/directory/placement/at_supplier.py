@@ -9,8 +9,16 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused, Unreachable
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Cause,
+    InvalidFilter,
+    MoveRefused,
+    PayloadRefused,
+    Unreachable,
+)
 from activebroker.core.timeouts import ORDER_TIMEOUT
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.changes import Change, Together, in_groups
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
@@ -71,6 +79,15 @@ class SupplierPlacement:
     def _deploy(self, child: Derived) -> Change[None]:
         placed = {stage.node for stage in child.stages.values()}
         nodes = [node for node in self._graph.unserved(child) if node not in placed]
+        try:
+            device_filters.check_fit(self._context, child, child.envelope, nodes)
+        except InvalidFilter as error:
+            raise PayloadRefused(str(error), cause=Cause.CANNOT_LOAD) from None
+        if child.left and any(device_filters.has_spool(self._context, node) for node in nodes):
+            raise Unreachable(  # its output would overtake that of the earlier place
+                f"The filter of channel {child.name!r} is still moving. Try again.",
+                cause=Cause.HELD_UP,
+            )
         yield from self._wiring.deploy(child, nodes, "python")
         if nodes and child.recovery.durable:
             child.placement.instead = ""
@@ -107,8 +124,15 @@ class SupplierPlacement:
     def _instead(self, channel: Derived, reason: str, first: str = "") -> Change[None]:
         """Put a filter at one place that can run it, `first` if possible; if there is none, end its
         channel, or refuse the supplier of one that is stored."""
+        try:
+            device_filters.check_leaving(self._context, channel)
+        except MoveRefused as error:
+            channel.placement.instead = reason
+            text = f"{reason.removesuffix('.')}. {error}"
+            raise PayloadRefused(text, cause=Cause.NO_PLACE, channel=channel.name) from None
         for child in self._graph.children(channel):
-            if self._is_beside(child) and child.stages:  # it runs beside this filter, which leaves
+            has_run = child.stages or device_filters.absent(self._context, child)
+            if self._is_beside(child) and has_run:  # beside this filter, which leaves
                 yield from self._instead(child, reason, first)
         asked = channel.placement.asked
         places = [*filter(None, [first]), channel.owner, *self._scheduler.candidates(channel)]
@@ -161,7 +185,7 @@ class SupplierPlacement:
     def _put(self, channel: Derived, node: str) -> Change[None]:
         """Move a filter from its suppliers to a node, or start it there if it runs nowhere yet."""
         at = CONSUMER if node == channel.owner else node
-        if channel.stages:
+        if channel.stages or device_filters.absent(self._context, channel):
             move = Move(channel.name, at, channel.owner, ORDER_TIMEOUT)
             yield from self._moves.move_to(channel, [node], "python", move)
             return

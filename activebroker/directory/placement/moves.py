@@ -17,6 +17,7 @@ from activebroker.core.errors import (
     UnknownPlace,
 )
 from activebroker.core.timeouts import REPORT_TIMEOUT
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.changes import Attempt, Change, outcome_of
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.move_plan import PlannedMove, plan_move, plan_offload
@@ -35,13 +36,14 @@ from activebroker.directory.model.names import (
 )
 from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet
 from activebroker.directory.model.roles import Log, Partitioned, Partitioner, Sink
+from activebroker.directory.model.spools import is_at_suppliers
 from activebroker.directory.placement.rescaling import rescaled
 from activebroker.directory.placement.state_precopy import copy_ahead
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Move, Offload
-from activebroker.protocol.specs import SINK
+from activebroker.protocol.specs import SINK, of_suppliers
 from activebroker.protocol.status import NodeStatus
 from derivation.initiator import GivenUp, InitiatorState
 from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, Started
@@ -269,9 +271,20 @@ class Moves:
 
     def move_to(self, channel: Derived, nodes: list[str], engine: str, body: Move) -> Change[None]:
         """Move a filter to the nodes of a place. Raises MoveFailed."""
-        planned = plan_move(self._graph, self._me, channel, nodes, engine, body)
+        context, spools = self._context, {}
+        device_filters.check_leaving(context, channel)
+        if body.to == SUPPLIER and is_at_suppliers(channel.parent):
+            device_filters.check_fit(context, channel, channel.envelope, nodes)
+            spools = {n: self._members[n] for n in nodes if device_filters.has_spool(context, n)}
+        away = device_filters.absent(context, channel)
+        got = yield from device_filters.received(context, channel.wanting if away else ())
+        have = {inlet: of_suppliers(offsets, away) for inlet, offsets in got.items()}
+        planned = plan_move(self._graph, self._me, channel, nodes, engine, body, spools, have)
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
+        if channel.root.devices:
+            context.recorder.update(channel)
+            device_filters.prune(context, channel.root, planned.old_stages)
 
     def offload(self, body: Offload) -> Change[None]:
         """Hand a supplier's fan-out, or a part of it, to a relay. Raises as `move` does."""

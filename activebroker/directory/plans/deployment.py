@@ -58,6 +58,7 @@ def _add(context: Context, step: Step) -> Derived:
         context.records.drop(step.name)
     if isinstance(channel, Log):
         channel.number = context.graph.stream(context.graph.new_id())
+    channel.recovery.generation = context.graph.stream(context.graph.last_id)
     if not channel.hidden:
         share_versions(channel, channel.parent)
     channel.onward = demand(channel)

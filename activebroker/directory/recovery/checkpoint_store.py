@@ -7,7 +7,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine import device_filters
+from activebroker.directory.engine.changes import AwaitStored, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.supplier_notices import announce, saved
@@ -40,6 +41,15 @@ class CheckpointStore:
         """A node has sent a checkpoint."""
         makes = body.makes
         known = self._graph.made(makes)
+        if body.spooled:
+            moving = self._queue.move_of(makes)
+            places = [*(known.places if known else ())]
+            places += [(node, e.id) for node, e in moving.stages.items()] if moving else []
+            for node in {node for node, stage in places if stage == body.stage}:
+                if member := self._context.members.get(node):
+                    stored = partial(self._tell, member, CheckpointStored(body.stage))
+                    self._context.records.after_storing(stored)
+            return
         if isinstance(known, Derived) and known.next and known.next.apart == body.stage:
             self._migrated(known, known.next, body)
             return
@@ -114,7 +124,8 @@ class CheckpointStore:
             if (taken := waiting.pop(stage, None)) is not None:
                 taken, notices = saved(self._context, made, taken)
                 # Each stage of a filter at its suppliers has a part of the checkpoint.
-                whole = merged(made.checkpoint, taken.checkpoint, len(places) > 1)
+                is_part = len(places) > 1 or (bool(made.root.devices) and made.placement.returning)
+                whole = merged(made.checkpoint, taken.checkpoint, is_part)
                 made.recovery.start = whole
                 if isinstance(made, Partitioner):
                     made.cuts = cuts_after(made.cuts, whole.outputs)
@@ -183,7 +194,11 @@ class CheckpointStore:
             return  # it may have a backlog of these suppliers: their names must not open elsewhere
         if any(stage.node not in self._context.members for stage in channel.stages.values()):
             return  # it was lost with one of them, and restarts elsewhere
-        channel.placement.returning, channel.recovery.start = False, NoCheckpoint.MISSING
+        channel.placement.returning = False
+        if channel.root.devices and channel.checkpoint is not None:
+            channel.recovery.moved_as = channel.envelope
+        else:
+            channel.recovery.start = NoCheckpoint.MISSING
         if isinstance(channel, Partitioner):
             channel.cuts = ()
         stretches.trim(self._context, channel, everything=True)
@@ -196,6 +211,11 @@ class CheckpointStore:
         self._context.recorder.checkpoint(channel)
         parent = channel.parent
         retained_at = [*parent.outlets.values(), *self._graph.retaining(parent, channel.name)]
+        spools = {e.node for e in retained_at if device_filters.has_spool(self._context, e.node)}
+        if spools and self._context.records.durable:  # they acknowledge on their own from now on
+            yield AwaitStored()
+        spools &= {stage.node for stage in channel.stages.values()}
+        retained_at = [each for each in retained_at if each.node not in spools]
         yield from self._wiring.tidy(
             [
                 *((stage.node, ForgetSaved(stage.id)) for stage in channel.stages.values()),

@@ -16,6 +16,7 @@ from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
 from activebroker.directory.model.roles import Keeper, Log
+from activebroker.directory.model.spools import is_at_suppliers
 from activebroker.events import projection_of
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.letters import (
@@ -41,7 +42,9 @@ def posted(context: Context, body: LettersPosted) -> None:
         return  # the stage is of an earlier channel, or its successor gets these events again
     ledger = _ledger(context, channel)
     if body.failed:
-        ledger.post(body.failed, body.types)
+        # The directory does not know from which checkpoint a filter at a device has restarted.
+        repeats = bool(channel.root.devices) and is_at_suppliers(channel)
+        ledger.post(body.failed, body.types, repeats and channel.envelope.alignment is None)
         if isinstance(channel, Keeper) and (letters := body.failed[-1].letters):
             channel.last_error = letters[-1].error
     if body.replayed is not None:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.changes import (
     Attempt,
     AwaitStored,
@@ -121,6 +122,7 @@ class Teardown:
 
     def discard(self, tops: Sequence[Channel]) -> Change[None]:
         """Take closed channels and all below them out of the topology."""
+        supplying = {top.root: [each.node for each in top.root.outlets.values()] for top in tops}
         for top in tops:
             if isinstance(top, Derived):
                 bequeath(self._graph, top)
@@ -145,6 +147,8 @@ class Teardown:
             channel.left.clear()
         for top in tops:
             self._graph.bury(top, MAX_CLOSED_CHANNELS)
+        for root, nodes in supplying.items():
+            device_filters.prune(self._context, root, nodes)
         for top in tops:
             if isinstance(top, Derived):
                 yield from self._wiring.pushdown.update(top.parent)

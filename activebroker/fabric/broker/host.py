@@ -189,6 +189,7 @@ class JoinedHost:
         spool: Spool | str | PathLike[str] | None = None,
     ) -> None:
         self.spool = spool if isinstance(spool, Spool | None) else Spool(spool)
+        self.spool_id = ""  # once that is open
         host_of(first_of(address))  # raises for what is no address
         listen = bool(listen) if listen in (0, 1) else listen
         check_listening(listen, advertise)
@@ -229,6 +230,7 @@ class JoinedHost:
             succession=succession,
             fabric=self._fabric,
             limits=self._limits,
+            spool=self.spool_id,
         )
         try:
             self._runtime = joining()

@@ -214,6 +214,7 @@ def join_fabric(
     compression: bool | None = None,
     heartbeat: float | None = None,
     gateway: bool | None = False,
+    spool: str = "",
 ) -> Runtime:
     """Start a node and join the fabric of the broker at `address`. `listen`: see `connect`;
     `advertise`, `replace`, `again`, `helpers`, `data`, `limits`: see `serve`. With the id of a
@@ -256,6 +257,7 @@ def join_fabric(
         via=contact.site,
         data=data_id(data),
         is_guest=is_guest,
+        spool=spool,
         heartbeat=heartbeat,
         machine=machine_id(),
     )

@@ -83,6 +83,9 @@ class Blocks:
         self._fetches[key] = _Fetch(others, arrived, lacking)
         self._go_on()
 
+    def lacks(self, name: str) -> bool:
+        return name not in self.here and name not in self._coming
+
     def fetching(self, key: Key) -> bool:
         return key in self._fetches
 

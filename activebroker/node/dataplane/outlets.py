@@ -165,6 +165,8 @@ class Outlets:
         # A log takes what the supplier publishes again, even after its own recovery.
         earlier = outlet.before.get(spec.subscriber) if outlet and spec.stores else None
         retains = retains or spec.recovers or (outlet is not None and outlet.is_source)
+        fed = self._plane.stages.built.get(spec.inlet)
+        retains |= spec.target == self._context.here and fed is not None and bool(fed.spec.spooled)
         tracks = outlet is not None and (retains or outlet.tracks)
         stage = self._plane.stages.get(spec.outlet)
         if stage is not None and (prefix := stage.operator.prefix):
@@ -179,7 +181,7 @@ class Outlets:
             spec.after,
             spec.supplier,
             spec.subscriber if tracks else "",
-            stage is not None and stage.checkpointer.recovers,
+            stage is not None and stage.checkpointer.recovers and not stage.spec.spooled,
             spec.follows,
             None if outlet is None else outlet.begins,
             before.get(spec.supplier) if spec.supplier is not None else None,

@@ -21,6 +21,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
+from activebroker.node.dataplane.spooled_stages import SpooledStages
 from activebroker.node.dataplane.stage.activity import (
     Task,
 )
@@ -60,6 +61,7 @@ class Stages:
         self._outlets = outlets
         self._inlets = inlets
         self.holds = BlockHolds(plane)
+        self.spooled = SpooledStages(plane, self.holds, self.checkpoint_stored)
         self.readers = TableReaders(plane)
         self._ends: dict[int, list[Callable[[str], None]]] = {}  # by stage: who waits for its end
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
@@ -73,8 +75,10 @@ class Stages:
             raise ProtocolError(f"{self._context.here!r} has an inlet {spec.id} already.")
         inlet = Inlet(spec.id)
         # Even at a later place: a supplier that is back late may have served its predecessor.
-        inlet.anew = spec.restored
-        if spec.checkpoint is None:
+        inlet.anew = spec.restored and not spec.spooled
+        if spec.spooled:
+            self.spooled.add(spec)
+        elif spec.checkpoint is None:
             inlet.came = dict(self.filtered.get(spec.channel, {}))
         outlet = self._outlets.open_for(spec)
         if not spec.recovers and spec.checkpoint is None:
@@ -155,6 +159,7 @@ class Stages:
         """Drop a stage; its outlet still sends what it has for its flows. `goes_on`: the filter
         continues elsewhere. Without `unloads`, the caller has the driver drop the filter."""
         self._plane.stopped.pop(id, None)
+        self.spooled.pop(id, None)
         if (stage := self._plane.stages.pop(id)) is None:
             return
         self._plane.awake.pop(id, None)
@@ -197,6 +202,8 @@ class Stages:
 
     def save(self, stage: Stage) -> None:
         """Let a filter beside its sources continue elsewhere, from now on, if this node is lost."""
+        if stage.spec.spooled:
+            self.spooled[stage.spec.id].is_moving = True
         sources: dict[int, Outlet] = {}
         for flow in stage.inlet.flows.values():
             if (outlet := self._plane.outlets.get(flow.outlet)) is not None:
@@ -207,6 +214,9 @@ class Stages:
 
     def forget_saved(self, stage: Stage) -> None:
         """Let a filter beside its sources be lost with them again."""
+        if stage.spec.spooled:
+            self.spooled.stay(stage)
+            return
         stage.checkpointer.recover_no_more()
         self.holds.forget(stage.spec.id)
         for outlet, (node, subscriber) in stage.inlet.sources.items():
@@ -227,7 +237,8 @@ class Stages:
             stage.tables.floor = floor
             waited = stage.checkpointer.wanted
             if stage.checkpointer.state is CheckpointState.SENT:
-                self.holds.stored(stage_id)
+                if not stage.spec.spooled:
+                    self.holds.stored(stage_id)
                 stage.counters.totals.checkpoints += 1
                 stage.counters.unsaved_since = None
             self._acknowledge(stage.checkpointer.kept())
@@ -311,6 +322,8 @@ class Stages:
     # --- inside -------------------------------------------------------------------------------
 
     def _pump(self, stage: Stage) -> None:
+        if stage.spec.spooled:
+            self.spooled.look(stage)
         beside = () if stage.changer.change is None else self._suppliers()
         if isinstance(stage.order, TimeOrder):
             self._tend(stage, stage.order)
@@ -346,7 +359,10 @@ class Stages:
                 stage.checkpointer.replayed,
                 stage.checkpointer.fails,
             )
-            self._context.send(self._context.directory, taken, ())
+            if stage.spec.spooled:
+                self.spooled.save(stage, taken)
+            else:
+                self._context.send(self._context.directory, taken, ())
         self._acknowledge(stage.checkpointer.acknowledgements())
         if isinstance(stage, LogStage) and (after := stage.take_timer()) is not None:
             self._context.effects.append(SetTimer(("log", stage.spec.id), after))

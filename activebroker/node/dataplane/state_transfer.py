@@ -34,7 +34,19 @@ class BlockHolds:
     # --- at a stage's node --------------------------------------------------------------------
 
     def taken(self, stage: Stage) -> None:
-        """A stage has taken a checkpoint: let the directory's node hold its blocks."""
+        """A stage has taken a checkpoint. One at a device keeps its blocks here."""
+        if stage.spec.spooled:
+            self._blocks.hold(("stage", stage.spec.id), stage.checkpointer.blocks)
+        else:
+            self.offer(stage)
+
+    def withdraw(self, stage: Stage) -> None:
+        stage.checkpointer.unheld = 0
+        if stage.spec.id in self.held:
+            self._hold_there(stage.spec.id, ())
+
+    def offer(self, stage: Stage) -> None:
+        """Let the directory's node hold the blocks of a stage's checkpoint."""
         id, checkpointer = stage.spec.id, stage.checkpointer
         if checkpointer.blocks or id in self.held:
             self._blocks.hold(("stage", id), checkpointer.blocks)
@@ -71,7 +83,7 @@ class BlockHolds:
                 self._stop(stage, "recovered")
             then()
 
-        if names := blocks_of(state):
+        if (names := blocks_of(state)) and not stage.spec.spooled:
             self._hold_there(stage.spec.id, names)  # its channel may be closed meanwhile
         self._blocks.fetch(("restore", stage.spec.id), names, [self._context.directory], arrived)
 

@@ -14,12 +14,13 @@ from contextlib import AbstractContextManager, nullcontext
 from activebroker.filters import Envelope, Payload
 from activebroker.filters.state.blocks import BLOCK_BYTES, Ahead
 from activebroker.node.block_compression import HEAD, pack, unpack
-from activebroker.node.effects import DropBlocks, ReadAhead, ReadBlock, StoreBlock
-from activebroker.node.inputs import BlockRead, BlockStored, StateRead
+from activebroker.node.effects import DropBlocks, ReadAhead, ReadBlock, StoreBlock, UseSpool
+from activebroker.node.execution.checkpoint_files import CheckpointFiles
+from activebroker.node.inputs import BlockRead, BlockStored, SpoolUsed, StateRead
 
 log = logging.getLogger(__name__)
 
-StoreWork = StoreBlock | ReadBlock | DropBlocks
+StoreWork = StoreBlock | ReadBlock | DropBlocks | UseSpool
 
 
 class Store:
@@ -34,13 +35,18 @@ class Store:
     ) -> None:
         self.blocks = {} if blocks is None else blocks
         self.size = size
+        self.checkpoints: CheckpointFiles | None = None  # in the spool of its process
         self.ahead: dict[str, Ahead] = {}  # by channel
         self._lock = lock or nullcontext()
         self._holders: Counter[str] = Counter()
         self._only_held: set[str] = set()
 
-    def carry_out(self, work: StoreWork) -> list[BlockStored | BlockRead]:
+    def carry_out(self, work: StoreWork) -> list[BlockStored | BlockRead | SpoolUsed]:
         match work:
+            case UseSpool(stage):
+                if (files := self.checkpoints) is None:
+                    return [SpoolUsed(stage, error="This process has no spool.")]
+                return [files.carry_out(work, self.get)]
             case StoreBlock(name, data, packed):
                 block = bytes(data) if packed else pack(bytes(data))
                 with self._lock:

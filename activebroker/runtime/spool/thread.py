@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from activebroker.core.errors import ActiveBrokerError, Closed, LogUnavailable
 from activebroker.events import TypeRegistry
 from activebroker.io.driver.host import Steps
+from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.runtime.runtime import FORKED, Runtime
 from activebroker.runtime.spool.buffer import SpoolBuffer
 from activebroker.runtime.spool.folder import Folder
@@ -37,6 +38,7 @@ class SpoolThread:
     def __init__(self, options: Spool) -> None:
         self.folder = Folder(options)
         self.lanes = Lanes(self.folder, options)
+        self._checkpoints = CheckpointFiles(self.folder)
         self.buffers: list[SpoolBuffer] = []
         self.forwarders: dict[Lane, tuple[Forwarder, Steps[None]]] = {}
         self.hindrance = ""
@@ -85,10 +87,14 @@ class SpoolThread:
     def use(self, runtime: Runtime, key: bytes) -> None:
         """Forward through this node from now on."""
         runtime.spool = self.lanes
+        self._checkpoints.close()
+        self._checkpoints = CheckpointFiles(self.folder, threading.Lock())
+        runtime.stages.use_spool(self._checkpoints)
         self._host = _Host(runtime, key, self._awake.set)
         self._awake.set()
 
     def stop(self) -> None:
+        self._checkpoints.close()
         self.ended = self.ended or Closed("The fabric was closed.")
         self._awake.set()
         self._thread.join()

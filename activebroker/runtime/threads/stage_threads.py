@@ -18,6 +18,7 @@ from activebroker.filters import Envelope, Payload, load
 from activebroker.filters.shipping.signed_envelope import signer
 from activebroker.node.effects import ReadAhead
 from activebroker.node.execution.block_store import Store, StoreWork
+from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.node.execution.executor import Executor, MakeRunner, Work
 from activebroker.node.execution.jobs import Job
 from activebroker.node.execution.supervisor import Died, Supervisor
@@ -104,6 +105,9 @@ class StageThreads:
     def store(self, work: StoreWork) -> None:
         """Queue work on blocks."""
         self._reserve.do(lambda: self._tell(self._store.carry_out(work)))
+
+    def use_spool(self, checkpoints: CheckpointFiles) -> None:
+        self._store.checkpoints = checkpoints
 
     def read_ahead(self, work: ReadAhead) -> None:
         self._reading = self._reading or POOL.strand()

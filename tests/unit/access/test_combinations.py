@@ -98,6 +98,19 @@ class Scene:
         until(lambda: got, "the source has a supplier")
         derived.move("supplier")
 
+    def move_with_device(self, code, at, to):
+        served = self.served
+        derived = served.owner.channel("hits", Hit).derive(code, at=at)
+        device = ab.connect(served.address, key=served.owner.key, spool=self.get("tmp_path"))
+        supplier = (
+            self.stack.enter_context(device).channel("hits", Hit).supplier(keep=True, name="a")
+        )
+        supplier.publish(Hit("a", 1))
+        supplier.flush(acknowledged=True)
+        if at == "supplier":
+            device.close()
+        derived.move(to)
+
     def offload_twice(self):
         with self.hits.supplier() as supplier:
             for broker in BROKERS:
@@ -120,6 +133,10 @@ ATTEMPTS = {
     (F.MOVE_TO_SUPPLIER, F.SOURCE): Scene.move_to_source,
     (F.OFFLOAD_ALL, F.RELAY): Scene.offload_twice,
     (F.MOVE, F.FILTER_BESIDE): Scene.move_parent,
+    (F.MOVE, F.ABSENT_DEVICE): lambda s: s.move_with_device(Counts, "supplier", "hub"),
+    (F.AT_DEVICE, F.SHARED_OBJECTS): lambda s: s.move_with_device(
+        having(Counts, n=ab.Shared(0)), "hub", "supplier"
+    ),
     (F.MOVE, F.LOG): lambda s: s.log.move("dallas"),
     (F.RESCALE, F.TOO_FEW_KEY_GROUPS): lambda s: s.hits.derive(Keyed).move(BROKERS),
     (F.UPGRADE, F.OTHER_KIND): lambda s: s.hits.derive(window()).upgrade(Counts),

@@ -124,9 +124,9 @@ class Retention(FlowControl):
         retaining = (each for each in self.subscribers.values() if each.retains)
         return all(each.has_acknowledged({supplier: upto}) for each in retaining)
 
-    def is_stored(self, upto: Offsets) -> bool:
-        """Whether the logs among the subscribers have the events up to `upto`."""
-        logs = [each for each in self.subscribers.values() if each.stores]
+    def is_stored(self, upto: Offsets, by_all: bool = False) -> bool:
+        """Whether the logs among the subscribers, or all, have the events up to `upto`."""
+        logs = [each for each in self.subscribers.values() if each.stores or by_all]
         return not logs or (
             all(self.offsets.get(name, NOWHERE) >= at for name, at in upto.items())
             and all(each.has_acknowledged(upto) for each in logs)

@@ -139,7 +139,8 @@ class Assembly:
         has nothing but these."""
         operator, spec = self.operator, self.spec
         is_plain = operator.stateless and spec.sequenced and isinstance(spec.role, FilterRole)
-        return is_plain and not (operator.tables or (spec.durable and self.checkpointer.recovers))
+        is_stored = spec.spooled or (spec.durable and self.checkpointer.recovers)
+        return is_plain and not (operator.tables or is_stored)
 
     @property
     def is_blank(self) -> bool:

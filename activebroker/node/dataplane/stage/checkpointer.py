@@ -67,7 +67,8 @@ class Checkpointer(Activity):
         self.inputs: Offsets = {}  # how far the filter has come
         self.released = 0  # see `Checkpoint`
         self.fails = False  # its state cannot be snapshotted: elsewhere it would start afresh
-        self.recovers = spec.recovers  # if its node is lost, it continues elsewhere
+        self.spooled = bool(spec.spooled)
+        self.recovers = spec.recovers or self.spooled  # it continues if its node is lost
         self.wanted = False  # a move waits for the first checkpoint
         self._inlet = inlet
         self._outlet = outlet
@@ -96,11 +97,13 @@ class Checkpointer(Activity):
         self._awaited: Offsets = {}  # inputs for which a user waits, and that are not done yet
         self._hurried = False  # a user waits for the next checkpoint
         self._haste = False  # the subscribers have yet to hear that a user waits
+        self._presses = False  # a user waits for the output that the checkpoint under way has
         self._leads = False  # see `lead_subscribers`
         self._is_log = isinstance(spec.role, LogRole)
         # Output that is saved leaves after its checkpoint, and a log may not have it yet: how far
         # the one under way has made some, and the stored ones that wait, as (made, inputs).
         self._made: Offsets = {}
+        self._has_output = False  # a spool has some
         self._unlogged: list[tuple[Offsets, Offsets]] = []
         self._owed = 0  # checkpoints that have to be stored before the filter continues
         self._for_letters = 0  # and before it is folded
@@ -180,6 +183,7 @@ class Checkpointer(Activity):
 
     def _hasten(self) -> None:
         self._haste = True  # a checkpoint under way may wait for them, too
+        self._presses = self.spooled
         if self._uncovered:
             self._hurried = self._urged = True
 
@@ -233,6 +237,10 @@ class Checkpointer(Activity):
     def note_letters(self) -> None:
         """The filter has failed. The directory has the dead letters when it has a checkpoint."""
         self._for_letters = 1 if self.state is CheckpointState.IDLE else 2
+
+    @property
+    def follows_letters(self) -> bool:
+        return self._for_letters > 0
 
     def tick(self) -> None:
         if self._uncovered:
@@ -299,6 +307,7 @@ class Checkpointer(Activity):
         outputs, saved = (made, ()) if output is None else output(names)
         if output is not None:
             self._made = made | {each.supplier: each.upto for each in saved}
+        self._has_output |= self.spooled and (bool(saved) or outputs != made)
         inputs = of_suppliers(self.inputs, names)
         checkpoint = Checkpoint(state, inputs, outputs, saved, changed is not None, self.released)
         if self.state is CheckpointState.TAKING:
@@ -351,13 +360,16 @@ class Checkpointer(Activity):
         # A log has acknowledged more by now.
         inputs = of_suppliers(self.inputs, checkpoint.inputs) if self._is_log else checkpoint.inputs
         self._unlogged.append((self._made, inputs))
+        self._haste, self._presses = self._haste or self._presses, self._presses and self._hurried
         return self.acknowledgements()
 
     def acknowledgements(self) -> list[Acknowledgement]:
         """Those that are due now, once."""
         due = []
-        while self._unlogged and self._outlet.is_stored(self._unlogged[0][0]):
+        while self._unlogged and self._outlet.is_stored(self._unlogged[0][0], self.spooled):
             due.append(self._unlogged.pop(0)[1])
+        if due and self._has_output and not self._unlogged:  # the next one drops that output
+            self._has_output, self._uncovered = False, max(self._uncovered, 1)
         if not due:
             return []
         inputs = {name: at for each in due for name, at in each.items()}

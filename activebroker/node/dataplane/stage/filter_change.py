@@ -152,7 +152,7 @@ class FilterChanger(Activity):
             return None
         if not self._scheduler.allows(Task.CHANGE):
             return None
-        suppliers = None if checkpointer.recovers else beside
+        suppliers = None if checkpointer.recovers and not checkpointer.spooled else beside
         if change.awaits_repeats(self._outlet, suppliers) or not change.due(*position):
             return None
         checkpointer.go_past(change.passed)

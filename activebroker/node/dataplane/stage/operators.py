@@ -112,6 +112,8 @@ class Filter(Operator):
         self.stateless = envelope.exact and not envelope.lineage.carries
         self.aligns = self.reorders = envelope.alignment is not None
         self.commits, self.tables = envelope.commits, envelope.tables
+        if spec.spooled and (self.tables or not (self.stateless and spec.sequenced)):
+            self.commits = True  # see `spooled_stages.py`
         self.batches = envelope.batches
         self.has_fixed_time = self.batches is not None or spec.engine == "spark"
         runs = not isinstance(spec.role, roles.PartRole) or spec.role.part.role == KEY_GROUP

@@ -1,0 +1,146 @@
+"""The directory's part for filters that have their checkpoints in the spools of devices.
+
+It names those checkpoints, and tells a filter that restarts what its subscribers have. After a move
+to the devices it keeps its last checkpoint, for those that were away or died before their first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+
+from msgspec.structs import replace
+
+from activebroker.core.combinations import Feature, check
+from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Derived, Inlet, Root, inputs_of
+from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.model.roles import Partitioner
+from activebroker.directory.model.spools import devices_at, is_at_suppliers, key_of, prefix_of
+from activebroker.filters import Envelope
+from activebroker.protocol.orders import PruneSpool, ReleaseInlet
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, later, of_suppliers
+from activebroker.protocol.stage_spec import Savepoint, StageSpec
+
+NAMED = 5  # devices in a message
+
+
+def has_spool(context: Context, node: str) -> bool:
+    return node in context.members and bool(context.members[node].spool)
+
+
+def for_device(context: Context, channel: Derived, node: str, spec: StageSpec) -> StageSpec:
+    """A stage's spec, with what the stage needs if it is at a device."""
+    if not (has_spool(context, node) and is_at_suppliers(channel)):
+        return spec
+    envelope = channel.envelope if channel.recovers else channel.recovery.moved_as
+    seed, last, root = None, channel.checkpoint, channel.root
+    if envelope is not None and last is not None:
+        here = devices_at(root, [context.members[node]])
+        if own := [n for n in here if _is_current(root, n, last.inputs)]:
+            state = {name: last.state[name] for name in own if name in last.state}
+            saved = tuple(each for each in last.saved if each.supplier in own)
+            offsets = of_suppliers(last.inputs, own), of_suppliers(last.outputs, own)
+            seed = Savepoint(envelope, Checkpoint(state, *offsets, saved))
+    return replace(spec, spooled=key_of(channel, channel.recovery.generation), seed=seed)
+
+
+def check_fit(context: Context, channel: Derived, envelope: Envelope, nodes: Iterable[str]) -> None:
+    """Raise InvalidFilter if a filter needs the directory in each checkpoint, at a device."""
+    is_tied = envelope.shares or isinstance(channel, Partitioner)
+    for node in nodes if is_tied and is_at_suppliers(channel.parent) else ():
+        if has_spool(context, node):
+            what = Feature.SHARED_OBJECTS if envelope.shares else Feature.KEY_GROUPS
+            check(f"{envelope.name} cannot run at {node!r}", Feature.AT_DEVICE, what, node=node)
+
+
+def absent(context: Context, channel: Derived) -> list[str]:
+    """The devices that have fed a filter at its suppliers, and do not run it now."""
+    root, top = channel.root, channel
+    if not (root.devices and is_at_suppliers(channel)):
+        return []
+    while isinstance(top.parent, Derived):
+        top = top.parent
+    began = root.subscribers.get(top.name, {})
+    running = devices_at(root, (context.members.get(e.node) for e in channel.stages.values()))
+    away = (name for name in root.devices if name not in running)
+    return [n for n in away if top.definition.replay or _is_current(root, n, began)]
+
+
+def check_leaving(context: Context, channel: Derived) -> None:
+    """Raise MoveRefused if a filter would leave state, or the count of its output, behind."""
+    envelope = channel.envelope
+    if envelope.stateful or envelope.lineage.carries or not channel.sequenced:
+        _refuse(channel, "stays where it was", Feature.MOVE, absent(context, channel))
+
+
+def check_upgrade(context: Context, channel: Derived, envelope: Envelope) -> None:
+    """Raise InvalidFilter unless each device can go from its version to this one in one step."""
+    away = absent(context, channel)
+    if envelope.shares and channel.at == SUPPLIER:
+        check_fit(context, channel, envelope, (each.node for each in channel.stages.values()))
+        _refuse(channel, "cannot get shared objects", Feature.UPGRADE, away)
+    if envelope.lineage.migration or channel.envelope.lineage.migration:
+        behind = sorted({*away} & {*channel.recovery.behind})
+        _refuse(channel, "has yet to complete its last upgrade", Feature.UPGRADE, behind)
+
+
+def deployed(context: Context, channel: Derived) -> None:
+    """Devices that have missed an upgrade may have it now."""
+    if behind := channel.recovery.behind:
+        channel.recovery.behind = tuple(sorted({*behind} & {*absent(context, channel)}))
+        context.recorder.update(channel)
+
+
+def received(context: Context, inlets: Iterable[Inlet]) -> Change[dict[int, Offsets]]:
+    """How far subscribers have come, by inlet. A member that does not answer is expelled."""
+    by_id = {each.id: each for each in inlets}
+    found = {id: inputs_of(each.makes) if each.makes else {} for id, each in by_id.items()}
+    if asked := [each for each in by_id.values() if each.node in context.members]:
+        calls = [(each.node, ReleaseInlet(each.id, ())) for each in asked]
+        answers = yield from Attempt[Offsets]([*calls], PUSHDOWN_TIMEOUT)
+        for inlet, answer in zip(asked, answers, strict=True):
+            if answer is not None:
+                found[inlet.id] = later(inlet.had, answer)
+            elif inlet.node in context.members:
+                context.outside.expel(inlet.node)
+    return found
+
+
+def own_offsets(context: Context, root: Root, node: str, offsets: Offsets) -> Offsets:
+    """The offsets without those of other processes and other spools, which may be thousands."""
+    own = devices_at(root, [context.members.get(node)])
+    near = root.offsets_at(node, offsets)
+    return {name: at for name, at in near.items() if name in own or name not in root.devices}
+
+
+def prune(context: Context, root: Root, nodes: Iterable[str]) -> None:
+    """Let devices delete the checkpoints of filters that are gone, once no restart undoes that."""
+    if spools := [node for node in dict.fromkeys(nodes) if has_spool(context, node)]:
+        context.records.after_storing(partial(_prune, context, root, spools, _keys(context, root)))
+
+
+def _prune(context: Context, root: Root, nodes: list[str], keys: set[str]) -> None:
+    order = PruneSpool(prefix_of(root), tuple(sorted(keys | _keys(context, root))))
+    for node in nodes:
+        if has_spool(context, node):
+            context.ask(node, order)
+
+
+def _keys(context: Context, root: Root) -> set[str]:
+    below = context.graph.below(context.graph.channels.get(root.name, root))
+    return {key_of(e, e.recovery.generation) for e in below if e.at == SUPPLIER and not e.closed}
+
+
+def _refuse(channel: Derived, what: str, request: Feature, devices: list[str]) -> None:
+    if devices:
+        more = f" and {len(devices) - NAMED:,} more" * (len(devices) > NAMED)
+        names = ", ".join(map(repr, devices[:NAMED])) + more
+        subject = f"The filter of channel {channel.name!r} {what}, because of {names}"
+        check(subject, request, Feature.ABSENT_DEVICE, channel=channel.name, supplier=devices[0])
+
+
+def _is_current(root: Root, name: str, offsets: Offsets) -> bool:
+    return name in root.devices and offsets.get(name, NOWHERE)[0] == root.devices[name].stream

@@ -1,0 +1,38 @@
+"""Which spools have the checkpoints of a filter, and under which name."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+
+from activebroker.directory.model.channels import Channel, Derived, Root
+from activebroker.directory.model.parts import SUPPLIER
+from activebroker.protocol.specs import Member
+
+
+def is_at_suppliers(channel: Channel) -> bool:
+    """Whether its events come from the suppliers' own processes."""
+    if isinstance(channel, Root):
+        return not channel.recovers
+    return channel.at == SUPPLIER and is_at_suppliers(channel.parent)
+
+
+def devices_at(root: Root, members: Iterable[Member | None]) -> dict[str, str]:
+    """The devices, open or not, whose spools these processes have; each with its process."""
+    spools = {each.spool: each.name for each in members if each is not None and each.spool}
+    found = {name: spools[e.spool] for name, e in root.devices.items() if e.spool in spools}
+    nodes = set(spools.values())  # a copy of a spool sends its backlog under the original's id
+    own = (each for each in root.outlets.values() if each.spooled and each.node in nodes)
+    return found | {each.supplier or "": each.node for each in own}
+
+
+def key_of(channel: Derived, generation: int) -> str:
+    return prefix_of(channel.root) + _digest(f"{generation} {channel.name}")
+
+
+def prefix_of(root: Root) -> str:
+    return f"filter-{_digest(root.name)}-"
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:16]

@@ -1,0 +1,188 @@
+"""Filters at a device: their checkpoints go into its spool, and they start from there.
+
+A replay of the spool may differ from the first run: events may have been dropped, tables changed,
+or the code upgraded. So these filters commit their output (see `stage/output_commit.py`), unless
+their predicate is all they do. A checkpoint goes three steps, of which most need only the second:
+
+1. The directory stores the dead letters that were posted before it.
+2. The driver writes it into the spool.
+3. During a move, the directory stores it, too.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from msgspec.structs import replace
+
+from activebroker.matching import COUNTED
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.stage import Stage
+from activebroker.node.dataplane.state_transfer import BlockHolds
+from activebroker.node.effects import ChangeFilter, SnapshotStage, UseSpool
+from activebroker.node.inputs import SpoolUsed, StageChanged, StateFailed, StateSnapshotted
+from activebroker.protocol.blocks import blocks_of
+from activebroker.protocol.messages import CheckpointTaken
+from activebroker.protocol.orders import PruneSpool
+from activebroker.protocol.specs import Checkpoint, merged
+from activebroker.protocol.stage_spec import Savepoint, StageSpec
+
+log = logging.getLogger(__name__)
+RETRY_AFTER = 1.0  # seconds, if a checkpoint cannot be written
+Step = Callable[[], None]
+
+
+@dataclass(slots=True)
+class _Spooled:
+    key: str
+    is_moving: bool  # the directory needs its checkpoints
+    whole: Checkpoint | None = None  # the last one
+    taken: CheckpointTaken | None = None  # which is under way
+    # What follows the answer of the spool, and of the directory; and the next look at the stage.
+    on_spool: Callable[[SpoolUsed], None] | None = None
+    on_stored: Step | None = None
+    on_look: Step | None = None
+    retry_at: float = 0.0  # after a write has failed
+    steps: list[ChangeFilter | SnapshotStage] = field(default_factory=list)  # before it starts
+
+
+class SpooledStages(dict[int, _Spooled]):
+    """By stage. `stored` is called when the checkpoint of one is safe."""
+
+    def __init__(self, plane: Plane, holds: BlockHolds, stored: Callable[[int], None]) -> None:
+        self._plane, self._context = plane, plane.context
+        self._holds, self._stored = holds, stored
+
+    def add(self, spec: StageSpec) -> _Spooled:
+        return self.setdefault(spec.id, _Spooled(spec.spooled, spec.recovers))
+
+    def prune(self, order: PruneSpool) -> None:
+        keeps = frozenset([*order.keeps, *(each.key for each in self.values())])
+        self._context.effects.append(UseSpool(0, order.prefix, keeps=keeps))
+
+    def spool_answered(self, answer: SpoolUsed) -> None:
+        if (own := self.get(answer.stage)) is not None and (then := own.on_spool) is not None:
+            own.on_spool = None
+            then(answer)
+
+    def directory_answered(self, id: int) -> None:
+        if (then := self[id].on_stored) is not None:
+            self[id].on_stored = None
+            then()
+
+    def look(self, stage: Stage) -> None:
+        own = self[stage.spec.id]
+        if own.on_look and not stage.checkpointer.unheld and self._context.now >= own.retry_at:
+            then, own.on_look = own.on_look, None
+            then()
+
+    # --- the start ----------------------------------------------------------------------------
+
+    def read(self, spec: StageSpec, then: Callable[[SpoolUsed], None]) -> None:
+        self.add(spec).on_spool = then
+        self._context.effects.append(UseSpool(spec.id, spec.spooled))
+
+    def resume(self, spec: StageSpec, start: Savepoint) -> StageSpec:
+        """Returns what the driver has to load: the code that has made the state. The `steps` then
+        carry out the changes that the device has missed, or show that the state could be read."""
+        own, old, new = self[spec.id], start.envelope, spec.envelope
+        assert new is not None
+        own.whole = merged(None, start.checkpoint)
+        if not start.checkpoint.state:
+            return spec
+        if old.lineage.number != new.lineage.number:
+            change = ChangeFilter(spec.id, new, (), False, True)
+            own.steps = [replace(change, prepares=True), change]
+            return replace(spec, envelope=old, successor=new)
+        if old.code_hash != new.code_hash:
+            own.steps = [ChangeFilter(spec.id, new, (), False, True)]
+            return replace(spec, envelope=old)
+        own.steps = [SnapshotStage(spec.id, blocks_of(start.checkpoint.state))]
+        return spec
+
+    def is_resuming(self, id: int) -> bool:
+        return id in self and bool(self[id].steps)
+
+    def restored(self, id: int) -> None:
+        self._context.effects += self[id].steps[:1] if id in self else ()
+
+    def stepped(self, answer: StageChanged | StateSnapshotted | StateFailed) -> str | None:
+        """Take the answer to a step. Returns why the filter cannot continue, if so."""
+        if isinstance(answer, StateFailed):
+            return f"its state cannot be read: {answer.failures[0].error}"
+        if isinstance(answer, StageChanged) and answer.error is not None:
+            return answer.error
+        stage = self._plane.stages[answer.stage]
+        self._plane.blocks.put(answer.blocks)
+        stage.checkpointer.blocks = blocks_of(answer.state)
+        self._holds.taken(stage)
+        del self[answer.stage].steps[0]
+        self.restored(answer.stage)
+        return None
+
+    def when_fed(self, stage: Stage, start: Step) -> None:
+        """Saved output must wait for its subscribers, whose flows open before that of the input."""
+        if stage.inlet.flows or stage.inlet.closing or stage.inbox or stage.handover.moving:
+            start()
+        else:
+            self[stage.spec.id].on_look = partial(self.when_fed, stage, start)
+
+    # --- checkpoints --------------------------------------------------------------------------
+
+    def save(self, stage: Stage, taken: CheckpointTaken) -> None:
+        own, new = self[stage.spec.id], taken.checkpoint
+        counts = any(count >= COUNTED for _, count in new.inputs.values())
+        if own.whole or stage.output.commits or new.saved or counts:  # else a replay is enough
+            new = own.whole = merged(own.whole, new)
+        own.taken = replace(taken, checkpoint=new)
+        if stage.checkpointer.follows_letters:
+            own.on_stored = partial(self._write, stage)
+            empty = CheckpointTaken(taken.makes, taken.stage, Checkpoint({}, {}, {}), spooled=True)
+            self._context.send(self._context.directory, empty, ())
+        else:
+            self._write(stage)
+
+    def stay(self, stage: Stage) -> None:
+        """A move has ended, and the filter is here: the spool is enough from now on."""
+        own = self[stage.spec.id]
+        was_sent = own.is_moving and own.taken is None
+        own.is_moving = stage.checkpointer.wanted = False
+        self._holds.withdraw(stage)
+        if was_sent:
+            self.directory_answered(stage.spec.id)
+        self._plane.touch(stage.spec.id)
+
+    def _write(self, stage: Stage) -> None:
+        own, spec = self[stage.spec.id], stage.spec
+        if own.whole is None or spec.envelope is None:
+            self._written(stage, SpoolUsed(spec.id))
+            return
+        own.on_spool = partial(self._written, stage)
+        savepoint = Savepoint(spec.envelope, own.whole)
+        self._context.effects.append(UseSpool(spec.id, own.key, savepoint))
+
+    def _written(self, stage: Stage, answer: SpoolUsed) -> None:
+        own = self[stage.spec.id]
+        if answer.error:
+            if not own.retry_at:
+                what = "the filter of channel %r waits until its spool takes a checkpoint: %s"
+                log.warning(what, stage.spec.channel, answer.error)
+            own.retry_at = self._context.now + RETRY_AFTER
+            own.on_look = partial(self._write, stage)
+            return
+        if own.is_moving:
+            self._holds.offer(stage)
+        own.retry_at, own.on_look = 0.0, partial(self._finish, stage.spec.id)
+        self._plane.touch(stage.spec.id)
+
+    def _finish(self, id: int) -> None:
+        own = self[id]
+        taken, own.taken = own.taken, None
+        if own.is_moving and taken is not None:
+            own.on_stored = partial(self._stored, id)
+            self._context.send(self._context.directory, taken, ())
+        else:
+            self._stored(id)

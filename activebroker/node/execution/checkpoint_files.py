@@ -1,0 +1,156 @@
+"""The checkpoints of filters in a spool; docs/internals/stored-formats.md describes the blobs.
+
+A checkpoint is one blob, which is replaced atomically. What seldom changes is in further blobs,
+which are written before it and only once: code, blocks of a large state, and output that waits.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Protocol
+
+from msgspec import Struct
+
+from activebroker.core.decoding import UNDECODABLE, decode
+from activebroker.core.encoding import encoded
+from activebroker.core.errors import ActiveBrokerError, LogDamaged, error_line
+from activebroker.directory.persistence.format import LargeState, Output
+from activebroker.filters import Envelope
+from activebroker.node.effects import UseSpool
+from activebroker.node.inputs import SpoolUsed
+from activebroker.protocol.blocks import blocks_of
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput
+from activebroker.protocol.stage_spec import Savepoint
+from derivation.protocol import InBlocks, State
+
+INLINE_BYTES = 32 << 10  # of output that is written again with each checkpoint
+
+
+class Blobs(Protocol):
+    """See `activebroker.spool.storage.Storage`."""
+
+    def names(self, prefix: str) -> list[str]: ...
+    def load(self, name: str) -> bytes | None: ...
+    def save(self, name: str, data: bytes | None) -> None: ...
+
+
+class _Head(Struct, frozen=True):
+    """Its strings name further blobs."""
+
+    code: str = ""
+    state: dict[str, bytes | LargeState] = {}
+    inputs: Offsets = {}
+    outputs: Offsets = {}
+    blocks: dict[str, str] = {}
+    earlier: list[tuple[str, Offsets]] = []  # output, each with its end
+    saved: list[Output] = []  # output after that
+    released: int = 0
+
+    @property
+    def parts(self) -> set[str]:
+        return {self.code, *self.blocks.values(), *(name for name, _ in self.earlier)}
+
+
+class CheckpointFiles:
+    """For one node. `lock` is for a driver with threads."""
+
+    def __init__(self, blobs: Blobs, lock: AbstractContextManager[object] | None = None) -> None:
+        self._blobs, self._lock = blobs, lock or nullcontext()
+        self._is_closed = False
+        self._heads: dict[str, _Head] = {}
+
+    def close(self) -> None:
+        """A late write must not replace what the next node has read."""
+        with self._lock:
+            self._is_closed = True
+
+    def carry_out(self, work: UseSpool, block: Callable[[str], bytes]) -> SpoolUsed:
+        with self._lock:
+            if self._is_closed:
+                return SpoolUsed(work.stage, error="The spool is closed.")
+            return self._carry_out(work, block)
+
+    def _carry_out(self, work: UseSpool, block: Callable[[str], bytes]) -> SpoolUsed:
+        try:
+            if work.keeps is not None:
+                self._prune(work.key, work.keeps)
+            elif work.savepoint is not None:
+                self._write(work.key, work.savepoint, block)
+            else:
+                return self._read(work.stage, work.key)
+        except (ActiveBrokerError, OSError, KeyError, *UNDECODABLE) as error:
+            return SpoolUsed(work.stage, error=error_line(error))
+        return SpoolUsed(work.stage)
+
+    def _read(self, stage: int, key: str) -> SpoolUsed:
+        if (data := self._blobs.load(key)) is None:
+            return SpoolUsed(stage)
+        head = self._heads[key] = decode(data, type=_Head)
+        state: dict[str, State] = {
+            name: e
+            if isinstance(e, bytes)
+            else InBlocks(e.snapshot, e.pieces, e.journals, e.blocks)
+            for name, e in head.state.items()
+        }
+        earlier = (
+            e for name, _ in head.earlier for e in decode(self._get(name), type=list[Output])
+        )
+        saved = tuple(
+            SavedOutput(each.supplier, each.upto, each.type, each.buffers)
+            for each in (*earlier, *head.saved)
+            if each.upto > head.outputs.get(each.supplier, NOWHERE)
+        )
+        checkpoint = Checkpoint(
+            state, {**head.inputs}, {**head.outputs}, saved, False, head.released
+        )
+        savepoint = Savepoint(decode(self._get(head.code), type=Envelope), checkpoint)
+        return SpoolUsed(stage, savepoint, {n: self._get(at) for n, at in head.blocks.items()})
+
+    def _write(self, key: str, savepoint: Savepoint, block: Callable[[str], bytes]) -> None:
+        old, new = self._heads.get(key, _Head()), savepoint.checkpoint
+        written = old.parts
+
+        def put(data: bytes) -> str:
+            if (name := f"{key}.{hashlib.sha256(data).hexdigest()[:24]}") not in written:
+                self._blobs.save(name, data)
+            return name
+
+        earlier = [
+            (name, end)
+            for name, end in old.earlier
+            if any(at > new.outputs.get(supplier, NOWHERE) for supplier, at in end.items())
+        ]
+        upto = {supplier: at for _, end in earlier for supplier, at in end.items()}
+        rest = (each for each in new.saved if each.upto > upto.get(each.supplier, NOWHERE))
+        saved = [Output(each.supplier, each.upto, each.type, each.buffers) for each in rest]
+        if len(data := encoded(saved)) > INLINE_BYTES:
+            earlier.append((put(data), {each.supplier: each.upto for each in saved}))
+            saved = []
+        state = {
+            n: e if isinstance(e, bytes) else LargeState(e.snapshot, e.pieces, e.journals, e.blocks)
+            for n, e in new.state.items()
+        }
+        blocks = {name: old.blocks.get(name) or put(block(name)) for name in blocks_of(new.state)}
+        code, offsets = put(encoded(savepoint.envelope)), ({**new.inputs}, {**new.outputs})
+        head = _Head(code, state, *offsets, blocks, earlier, saved, new.released)
+        if head != old:  # an idle hook asks for a checkpoint, whatever it has done
+            self._blobs.save(key, encoded(head))
+            self._heads[key] = head
+        with suppress(ActiveBrokerError):  # `_prune` deletes what is left
+            for name in sorted(written - head.parts - {""}):
+                self._blobs.save(name, None)
+
+    def _get(self, name: str) -> bytes:
+        if (data := self._blobs.load(name)) is None:
+            raise LogDamaged(f"The spool lacks {name}.")
+        return data
+
+    def _prune(self, prefix: str, keeps: frozenset[str]) -> None:
+        used = {key: {key, *head.parts} for key, head in self._heads.items()}
+        for name in self._blobs.names(prefix):
+            key = name.partition(".")[0]
+            if key not in keeps or name not in used.get(key, [name]):
+                self._heads.pop(name, None)
+                self._blobs.save(name, None)
