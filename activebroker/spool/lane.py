@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.errors import ActiveBrokerError, ChannelTypeConflict
 from activebroker.events import Batch, EventType, TypeDescription
 from activebroker.log.runs import joined
 from activebroker.matching import Chunk
@@ -98,11 +98,18 @@ class Lane:
 
     def retype(self, type: EventType) -> None:
         """Raises ChannelTypeConflict unless the type is a version of the log's."""
-        self._is_broken = True
         self.log.close()
         other = self._storage.log(self.name, type)
-        other.open()
-        self.log, self._is_broken = other, False
+        try:
+            other.open()
+        except ChannelTypeConflict as error:
+            text = f"{error} A supplier with another name can use this spool with the new type."
+            raise ChannelTypeConflict(text) from None
+        else:
+            self.log = other
+        finally:
+            self._is_broken = self.log is not other
+            self._mend()
 
     def append(self, batches: Sequence[Batch]) -> None:
         """Write and sync batches that are numbered from `next` on. After an error, repeat the call

@@ -22,6 +22,7 @@ from activebroker.cli.support.session import (
     open_channel,
     take_part,
 )
+from activebroker.cli.support.spool import SpoolOption, deliver, spool_of
 from activebroker.cli.support.urls import FromOptions, options_of
 from activebroker.core.errors import ActiveBrokerError, EventRefused, InvalidOption, shortened
 from activebroker.events import JSON, EventType
@@ -60,6 +61,7 @@ def pub(
     options: FromOptions = None,
     quiet: Quiet = False,
     key: Key = None,
+    spool: SpoolOption = None,
     limits: Annotated[
         Path | None,
         typer.Option(
@@ -72,10 +74,11 @@ def pub(
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     settings = options_of(options, "--from-option")
     bad = 0
-    with take_part("pub", address, key, limits) as fabric:
+    with take_part("pub", address, key, limits, spool_of(spool)) as fabric:
         opened = open_channel(fabric, channel, event_type)
         type = JSON if opened.type.untyped else opened.type
         with opened.supplier(name, keep=name is not None) as supplier:
+            before = supplier.published  # by earlier runs with the spool
             try:
                 for records in _literal(file) if _is_json(file) else _read(file, settings, type):
                     problems = _publish(supplier, records, type)
@@ -83,13 +86,15 @@ def pub(
                         note(each)
                     bad += len(problems)
             except (ActiveBrokerError, KeyboardInterrupt):
-                if supplier.published:
-                    note(f"Stopped after {counted(supplier.published, 'event')}.")
+                if supplier.published > before:
+                    note(f"Stopped after {counted(supplier.published - before, 'event')}.")
                 raise
-            supplier.flush(acknowledged=True)
+            supplier.flush(acknowledged=spool is None)
+        if spool is not None:
+            deliver(fabric)
     if bad or not quiet:
         left = f" Not published: {counted(bad, 'bad record')}." if bad else ""
-        note(f"Published {counted(supplier.published, 'event')} to {channel}.{left}")
+        note(f"Published {counted(supplier.published - before, 'event')} to {channel}.{left}")
     raise typer.Exit(LOST if bad else 0)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from pathlib import Path
 from typing import Annotated, Literal
@@ -10,6 +11,7 @@ from typing import Annotated, Literal
 import typer
 
 from activebroker.cli.support.session import Quiet
+from activebroker.cli.support.spool import SpoolOption, spool_of
 from activebroker.cli.support.urls import FromOptions, options_of
 from activebroker.core.errors import InvalidOption
 from activebroker.fabric.requests import conditions
@@ -45,8 +47,8 @@ def run(
             "--to",
             metavar="SINK",
             show_default=False,
-            help="A file, which is replaced, a folder or a URL. By default JSON Lines on standard "
-            "output.",
+            help="A file, which is replaced, a folder or a URL; with --spool, "
+            "tcp://HOST:PORT/CHANNEL. By default JSON Lines on standard output.",
         ),
     ] = "-",
     where: Annotated[str | None, typer.Option(metavar="TEXT", help=conditions.HELP)] = None,
@@ -103,6 +105,7 @@ def run(
         ),
     ] = None,
     quiet: Quiet = False,
+    spool: SpoolOption = None,
 ) -> None:
     """Filter a file, a topic or standard input. This runs the filter's file.
 
@@ -117,6 +120,10 @@ def run(
         raise InvalidOption("Give a filter, --where or --from; see activebroker run --help.")
     if at is not None and (target is None or Path(target).is_dir()):
         raise InvalidOption("--at spark is for one filter: name it as FILE.py:NAME.")
+    if (spooled := spool_of(spool)) is not None:
+        if not re.fullmatch(r"tcp://[^/]+/[^?].*", sink):
+            raise InvalidOption("--spool sends to a channel: add --to tcp://HOST:PORT/CHANNEL.")
+        data = data or Path(spooled.path, "run")
     if final and (data is None or target is None):
         raise InvalidOption("--final ends the state that a filter keeps in --data: give both.")
     options = options_of(from_options, "--from-option") | ({"follow": True} if follow else {})
@@ -138,7 +145,7 @@ def run(
             sys.path[:0] = map(str, source_roots(roots or []))
             filter = None if target is None else start.load_target(target, roots or [], reporter)
             type = None if event_type is None else load_type(event_type)
-            job = Job(filter, where, type, urls, output, data, at is not None, final)
+            job = Job(filter, where, type, urls, output, data, at is not None, final, spooled)
             code = start.start(job, bad_records, stdout, reporter, interruption)
         except KeyboardInterrupt:
             code = interruption.code

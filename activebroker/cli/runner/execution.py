@@ -28,6 +28,7 @@ from activebroker.core.names import fitted
 from activebroker.fabric import Channel, Fabric
 from activebroker.fabric.connectors import SourceHandle
 from activebroker.fabric.dead_letters import DeadLetters
+from activebroker.io import Sink
 from activebroker.io.files.sidecar import hidden
 from activebroker.io.schemes import sink_at
 from activebroker.io.url import FILE
@@ -66,6 +67,7 @@ class Execution:
         stdout: int,
         reporter: Reporter,
         interruption: Interruption,
+        output: Sink | None = None,
     ) -> None:
         self._job, self._inputs, self._chain, self._saved = job, inputs, chain, saved
         self._fabric, self._reporter, self._interruption = fabric, reporter, interruption
@@ -76,9 +78,9 @@ class Execution:
         self._url = job.output(saved, stdout)
         self._stdout = None if self._url.path == job.sink.path != "-" else stdout
         url = self._url.expanded()
-        self._file = file_output(url, resumes=job.data is not None)
+        self._file = None if output else file_output(url, resumes=job.data is not None)
         try:
-            self._sink = chain[-1].add_sink(self._file or sink_at(url), name=OUTPUT)
+            self._sink = chain[-1].add_sink(output or self._file or sink_at(url), name=OUTPUT)
         except ConnectorFailed as error:
             raise self._worded(error) from None
         saved.has_output = True

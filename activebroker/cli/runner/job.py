@@ -33,6 +33,7 @@ from activebroker.io.url import BUCKETS, FILE
 from activebroker.records import describe_type, type_from
 from activebroker.records.inferred import Shape, as_sampled
 from activebroker.records.options import delimiter_of
+from activebroker.spool.options import Spool
 from predicate_extract import TRUE, Field, Predicate
 
 HERE = "consumer"
@@ -50,6 +51,7 @@ class Job:
     data: Path | None
     on_spark: bool
     final: bool = False  # no later run continues its input
+    spool: Spool | None = None  # its sink is a channel then
 
     @property
     def filters(self) -> list[object]:
@@ -122,10 +124,11 @@ class Job:
     def settings(self) -> dict[str, str]:
         """What cannot change from one run to the next."""
         kind = "a folder of rules" if isinstance(self.filter, Mapping) else "a filter"
+        to = f"channel {self.sink.path!r}" if self.spool else identity(self.sink)
         return {
             "filter": "without a filter" if self.filter is None else f"with {kind}",
             "where": "without --where" if self.where is None else "with --where",
-            "to": "to standard output" if self.sink.path == "-" else f"to {identity(self.sink)}",
+            "to": "to standard output" if self.sink.path == "-" else f"to {to}",
             "at": "on Spark" if self.on_spark else "in this process",
         }
 

@@ -80,6 +80,11 @@ class Interruption:
     def defer(self) -> None:
         self._is_deferred = True
 
+    def raise_again(self) -> None:
+        """The run is over, and what follows may be interrupted."""
+        self._is_deferred = False
+        self.wait_for_the_end()
+
     def exit_after(self, seconds: float, code: int, text: str = "") -> None:
         """A filter or a reader may hang, and nothing can interrupt their threads."""
 

@@ -7,9 +7,11 @@ import warnings
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from activebroker.cli.runner.bad_records import BadRecordFile
+from activebroker.cli.runner.channel_output import ChannelOutput
 from activebroker.cli.runner.execution import Execution
 from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.job import Job, absolute
@@ -19,6 +21,8 @@ from activebroker.cli.runner.progress import Reporter
 from activebroker.cli.runner.saved_state import Saved, claim
 from activebroker.cli.support.code_loader import load_filter
 from activebroker.cli.support.pipes import LOST
+from activebroker.cli.support.session import take_part
+from activebroker.cli.support.spool import deliver
 from activebroker.core.errors import FilterWarning, InvalidFilter
 from activebroker.events import JSON
 from activebroker.fabric import Fabric
@@ -50,7 +54,28 @@ def start(
     job: Job, bad_records: Path | None, stdout: int, reporter: Reporter, interruption: Interruption
 ) -> int:
     """Run a job, and return its exit code."""
-    sink_at(job.sink.expanded())  # its options are checked before a record is waited for
+    run = partial(_run, job, bad_records, stdout, reporter, interruption)
+    url = job.sink.expanded()
+    if job.spool is None:
+        sink_at(url)  # its options are checked before a record is waited for
+        return run(None)
+    address = ",".join(f"tcp://{host}" for host in url.host.split(","))
+    with take_part("run", address, None, spool=job.spool) as fabric:
+        code = run(ChannelOutput(url, fabric))
+        interruption.raise_again()
+        if not interruption.code:
+            deliver(fabric)
+    return code
+
+
+def _run(
+    job: Job,
+    bad_records: Path | None,
+    stdout: int,
+    reporter: Reporter,
+    interruption: Interruption,
+    output: ChannelOutput | None,
+) -> int:
     check_apart(job.sources, "--to", job.sink, stdout)
     if bad_records is not None:
         check_apart([*job.sources, job.sink], "--bad-records", Url.parse(bad_records), stdout)
@@ -68,6 +93,8 @@ def start(
                 each.make_final()
             _check_exists(each, reporter)
         if (type := job.event_type(inputs, saved, reporter)) is None:
+            if output is not None:
+                return 0
             # Nothing is saved: the next run may find records, and so another type.
             job, type, fabric = replace(job, data=None), JSON, stack.enter_context(Fabric())
         if job.on_spark and job.is_aligned:
@@ -88,7 +115,11 @@ def start(
         saved.store(job.data)
         if any(each.path == "-" for each in job.sources) and os.isatty(0):
             reporter.inform("Reading standard input. Ctrl-D ends it.")
-        execution = Execution(job, fabric, inputs, chain, saved, stdout, reporter, interruption)
+        if output is not None:
+            output.as_json = saved.shape is not None or chain[-1].type.untyped
+        execution = Execution(
+            job, fabric, inputs, chain, saved, stdout, reporter, interruption, output
+        )
         stack.callback(execution.complete)
         stack.callback(fabric.close)
         code = execution.run()

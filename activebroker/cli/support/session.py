@@ -15,6 +15,7 @@ from activebroker.cli.support.code_loader import load_type
 from activebroker.cli.support.console import console, print_json
 from activebroker.core.errors import UnknownChannel, Unreachable, suggestion
 from activebroker.fabric import Channel, Fabric, connect
+from activebroker.spool.options import Spool
 
 
 def _checked(address: str) -> str:
@@ -55,9 +56,16 @@ def visit(command: str, address: str, key: str | None) -> Fabric:
     return connect(address, key, name=name, listen=False, reconnect=False)
 
 
-def take_part(command: str, address: str, key: str | None, limits: Path | None = None) -> Fabric:
+def take_part(
+    command: str,
+    address: str,
+    key: str | None,
+    limits: Path | None = None,
+    spool: Spool | None = None,
+) -> Fabric:
     """Join a fabric as a program does: to exchange events with any other, also across restarts."""
-    return connect(address, key, name=f"{command}-{secrets.token_hex(4)}", limits=limits)
+    name = f"{command}-{secrets.token_hex(4)}"
+    return connect(address, key, name=name, limits=limits, spool=spool)
 
 
 def open_channel(fabric: Fabric, name: str, event_type: str | None) -> Channel:

@@ -72,8 +72,7 @@ class Reconnector:
         self._persists, self._reason = True, "This process has not reached its fabric yet."
         threading.Thread(target=self._rejoin, name="activebroker joining", daemon=True).start()
         try:
-            with self._state:
-                self._state.wait_for(lambda: not self._reason or self._refusal, prompt)
+            self.await_attempt(prompt)
             if not isinstance(refusal := self._refusal, Unreachable | DeadlineExceeded | None):
                 raise refusal
         except BaseException:
@@ -81,6 +80,10 @@ class Reconnector:
             raise
         if reason := self._reason:
             log.warning("%s Its events wait in the spool.", reason)
+
+    def await_attempt(self, patience: float) -> None:
+        with self._state:
+            self._state.wait_for(lambda: not self._reason or self._refusal or self._over, patience)
 
     @property
     def absence(self) -> str:

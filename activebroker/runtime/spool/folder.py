@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import secrets
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from xxhash import xxh3_64_digest as checksum
@@ -19,6 +20,8 @@ from activebroker.runtime.logs import DiskLog
 from activebroker.spool.options import Spool
 
 FORMAT = 1
+FULL = errno.ENOSPC, errno.EDQUOT
+RESERVE = 64 << 10
 _OWN = {"lock", "format.new", "lost+found"}  # may be there before it is a spool
 
 
@@ -76,7 +79,23 @@ class Folder:
                 sync_directory(self.path)
             else:
                 body = len(key).to_bytes(4, "little") + key + data
-                _replace(file, checksum(body), body)
+                self._replace_anyway(file, checksum(body), body)
+
+    def _replace_anyway(self, file: Path, *parts: bytes) -> None:
+        """A full disk gets room only by sending, for which records have to be written."""
+        reserve = self.path / "reserve"
+        try:
+            _replace(file, *parts)
+        except OSError as error:
+            if error.errno not in FULL:
+                raise
+            reserve.unlink(missing_ok=True)
+            _replace(file, *parts)
+        finally:
+            with suppress(OSError):
+                file.with_suffix(".new").unlink(missing_ok=True)
+                with reserve.open("ab", buffering=0) as opened:
+                    opened.write(bytes(max(0, RESERVE - opened.tell())))
 
     def log(self, name: str, type: EventType) -> DiskLog:
         path = str(self._file(name, ".events"))
