@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from rich.console import Console
+
 import activebroker as ab
 from activebroker.fabric import serve
+from activebroker.observe.report import report
+from activebroker.observe.tables import tables
 
 PATIENCE = 30.0
 
@@ -29,6 +33,8 @@ def test_two_that_dial_out_only_meet_at_the_broker() -> None:
                 supplier.publish(2)
                 assert next(iter(events)).content == 2
             assert next(iter(direct)).content == 1
-            assert viewer.status()["nodes"]["meter"]["links"]["viewer"]["through"] == "atlanta"
+            console = Console(width=200, record=True)
+            console.print(tables(report(viewer.status(), at=0.0)))
+            assert console.export_text().count("dials out only, through atlanta") == 2
     finally:
         broker.stop()

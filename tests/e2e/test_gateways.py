@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import random
+import threading
+import time
 from contextlib import ExitStack
+from functools import partial
 from itertools import islice
 
 import pytest
@@ -11,6 +14,7 @@ import pytest
 import activebroker as ab
 from activebroker.core.errors import AccessDenied, InvalidOption, NameTaken
 from activebroker.fabric import serve
+from activebroker.fabric.broker.supervisor import Keeper
 
 ANY_PORT = "tcp://127.0.0.1:*"
 PATIENCE = 30.0
@@ -101,3 +105,34 @@ def test_a_gateway_needs_a_hub_outside_any_site(sites):
     assert not deck.member("deck").replica
     sites.program("pump", "deck")
     assert sites.brokers["hub"].member("pump").via == "oslo"
+
+
+@pytest.mark.slow
+def test_a_gateway_waits_for_its_hub_and_returns_at_the_same_port(sites, caplog):
+    def until(reached):
+        end = time.monotonic() + 2 * PATIENCE
+        while not reached():
+            assert time.monotonic() < end
+            time.sleep(0.05)
+
+    def hub():
+        node = sites.brokers["hub"] = serve("hub", address, sites.key)
+        sites.callback(node.stop)
+        return node
+
+    sites.broker("hub").stop()
+    address, started = sites.address("hub"), []
+    start = partial(Keeper, "oslo", ANY_PORT, sites.key, address, gateway=True)
+    threading.Thread(target=lambda: started.append(start()), daemon=True).start()
+    until(lambda: "waits for its hub" in caplog.text)
+    first = hub()
+    until(lambda: started)
+    (keeper,) = started
+    sites.callback(keeper.close)
+    sites.brokers["oslo"] = keeper.node
+    pump = sites.program("pump", "oslo")
+    first.stop()
+    second = hub()
+    until(lambda: keeper.look() or second.member("pump"))
+    assert second.member("pump").via == "oslo"
+    pump.close()

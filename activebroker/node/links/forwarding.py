@@ -72,7 +72,7 @@ class Forwarding:
         """Take any frame; `handle` gets those for this node. Raises ProtocolError."""
         source = frame.source
         if frame.head[:1] != MARK or self._me.name == REGISTRAR:
-            if not self._me.gateway:
+            if self.hops.seen.get(source) != self._me.name:
                 self.hops.seen.pop(source, None)
             return handle(frame, now)
         self.is_used = True
@@ -150,10 +150,13 @@ class Forwarding:
         if member_of(parcel.origin) and parcel.origin not in members and parcel.target != hub.name:
             return  # it has to join first
         target = hub if parcel.target == hub.name else members.get(parcel.target)
+        if target is None and me.gateway and not parcel.hops and parcel.origin != hub.name:
+            target = hub  # a device may know of a member before its gateway does
         if target is None and member_of(parcel.origin):
             return
         is_there = target is not None and not self._peers.was_lost(target)
-        hop = self.hops.to(parcel.target, target.address_for(me) if target and is_there else None)
+        address = target.address_for(me) if target and is_there else None
+        hop = self.hops.to(target.name if target else parcel.target, address)
         onward = replace(parcel, hops=parcel.hops + 1)
         # A view would keep all that came with it in memory.
         self._held += self._trunk(hop, now).put(onward, [bytes(each) for each in buffers])

@@ -22,7 +22,7 @@ Hop = tuple[str, str | None]  # a neighbour, and where to dial it
 class NextHops:
     def __init__(self, peers: Peers, hub: Callable[[], Member | None]) -> None:
         self.gateway: Member | None = None  # of a process that has joined through one
-        self.seen: dict[str, str] = {}  # the gateway through which each device was last heard
+        self.seen: dict[str, str] = {}  # through whom each device, or stranger, was last heard
         self.detours: dict[str, tuple[float, float]] = {}  # since when; the next direct attempt
         self._direct: dict[str, float] = {}  # when a detour has ended
         self._peers, self._me, self.hub = peers, peers.me, hub
@@ -36,8 +36,8 @@ class NextHops:
                 return peer, address
             return self.gateway.name, self.gateway.address
         via = "" if member is None else member.via
-        if member is None or via:
-            via = self.seen.get(peer, via)
+        if (seen := self.seen.get(peer)) and (member is None or (via and self.is_gateway(seen))):
+            via = seen
         hub = self.hub()
         if me.gateway and via == me.name:
             return peer, None  # devices dial
@@ -57,7 +57,8 @@ class NextHops:
         me, origin = self._me, parcel.origin
         member = self._peers.members.get(origin)
         self.seen.pop(origin, None)
-        if parcel.hops == 1 and not me.site and self.is_gateway(source):
+        is_device = parcel.hops == 1 and not me.site and self.is_gateway(source)
+        if is_device or (parcel.hops and member is None):
             self.seen[origin] = source
         elif not parcel.hops and me.gateway and member is not None and member.via:
             self.seen[origin] = me.name

@@ -70,7 +70,7 @@ def test_it_takes_every_option(file):
     file.write_text("listen = 'x'")
     spelt = {bool: "true", int: "9"}
     assert options(file)["compression"] is None  # a boolean, whose default is automatic
-    defaults = options(file) | {"compression": False}
+    defaults = options(file) | {"compression": False, "gateway": False}
     names = inspect.signature(broker).parameters.keys() - {"config", "context", "log_format"}
     file.write_text("".join(f"{n} = {spelt.get(type(defaults[n]), repr('y'))}\n" for n in names))
     file.chmod(0o600)

@@ -21,6 +21,7 @@ from activebroker.protocol.messages import (
     PrepareMove,
 )
 from activebroker.protocol.orders import StepDown
+from activebroker.protocol.parcel import MARK
 from activebroker.protocol.requests import Join
 from activebroker.protocol.roles import (
     RelayRole,
@@ -68,7 +69,7 @@ def test_who_never_dials_for_what_is_given_up_has_to_go(address: str | None, wai
     here.handle(FrameArrived(head, buffers, "hub"), 0.9 * LOST_AFTER)
     effects = here.handle(TimerFired("tick"), 1.1 * LOST_AFTER)
     sent = [each for each in effects if isinstance(each, Transmit) and each.peer == "hub"]
-    told = [decode(head).body for each in sent for head, _ in each.frames]
+    told = [decode(head).body for each in sent for head, _ in each.frames if head[:1] != MARK]
     accused = PeerSuspected("late", 3, heard=False)
     assert (accused in told) is (waits == "for a flow" or address is not None)
     assert ("late" in here.peers.links) is (accused in told)
