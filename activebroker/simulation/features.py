@@ -79,6 +79,9 @@ class Feature(StrEnum):
     # Devices and sites
     SPOOL = auto()
     FULL_SPOOL = auto()  # by its size limit, or its disk
+    OFFER = auto()
+    FIREWALL = auto()  # pairs of hosts that cannot dial
+    GATEWAY = auto()
 
 
 F = Feature
@@ -120,6 +123,9 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.PUSHDOWN: 0.25,
     F.SPOOL: 0.0,
     F.FULL_SPOOL: 0.0,
+    F.OFFER: 0.0,
+    F.FIREWALL: 0.0,
+    F.GATEWAY: 0.0,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),

@@ -76,11 +76,12 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
         *SINK_NAMES[: options.sinks],
         *hosts_of_members(options.members),
         *[GUEST] * options.guest,
+        *options.gateways,
     )
     world = (DurableWorld if options.data else World)(
         random.Random(scenario.seed),
         names,
-        brokers=BROKER_NAMES,
+        brokers=(*BROKER_NAMES, *options.gateways),
         guests=[GUEST],
         undialable=names[-1:] if options.undialable else (),
         options=options,

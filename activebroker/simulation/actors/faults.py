@@ -153,7 +153,8 @@ class Faults:
                     world.again |= {name: None, other: None}
             case "isolate":
                 world.note("fault", name, f"is cut off from all for {seconds:g} s")
-                for other in (each for each in names if each != name):
+                outside = (e for e in names if name not in (e, world.hosts[e].member.via))
+                for other in outside:
                     world.silence.begins(name, other, world.env.now, seconds)
                     world.network.cut(name, other, seconds, lasts=True)
                     world.network.cut(other, name, seconds, lasts=True)

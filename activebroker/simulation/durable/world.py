@@ -266,6 +266,7 @@ class DurableWorld(Site):
     def reaches(self, name: str, other: str) -> bool:
         ways = self.network.route(name, other), self.network.route(other, name)
         is_cut = any(way.cut_until > self.env.now for way in ways)
+        is_cut |= not self.options.can_dial(name, other)
         return not is_cut and not (self.hosts[other].alive and self.hosts[other].paused)
 
     def claim(

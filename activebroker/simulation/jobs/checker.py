@@ -31,6 +31,7 @@ from activebroker.simulation.model.job import (
     FUNCTIONS,
     JOINS,
     LEFT,
+    OFFERER,
     OPERATORS,
     RIGHT,
     SHARED,
@@ -274,6 +275,9 @@ class Checker:
         self._world.counts["dead letters"] += len(letters)
         if link.kind in ALIGNED:
             may = expected.late if self._awaits_all(depth) else set(expected.inputs)
+            may = may | {
+                each for each in expected.inputs if OFFERER in each
+            }  # it held no watermark
             must = expected.late - expected.unwanted if self._is_strict(depth) else set()
         else:
             may = expected.poisoned

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from itertools import combinations
+from typing import Any
 
 from activebroker.simulation.features import Feature
 from activebroker.simulation.model.job import MEMBERS_HOST
 from activebroker.simulation.model.scenario import (
+    BROKER_NAMES,
+    GATEWAY_NAMES,
+    HUB,
+    SINK_NAMES,
     SOURCE_NAMES,
     Fault,
     FaultKind,
@@ -23,6 +29,12 @@ def with_devices(scenario: Scenario, features: frozenset[Feature]) -> Scenario:
     draw = _Draw(scenario, features)
     if F.SPOOL in features:
         draw.spools()
+    if F.OFFER in features:
+        draw.offer()
+    if F.GATEWAY in features:
+        draw.sites()
+    if F.FIREWALL in features:
+        draw.firewalls()
     steps = tuple(sorted(draw.steps, key=lambda step: step.at))
     return Scenario(scenario.seed, draw.options, steps, tuple(draw.faults), draw.job)
 
@@ -49,6 +61,43 @@ class _Draw:
             size = pick((1, 300, 1000)) + 4 * options.blob
             self.job = replace(self.job, spool_bytes=size, drops=pick((False, True)))
             self._add(0.6, "spool", pick(devices), 0.3, 2.0, 8.0)
+
+    def offer(self) -> None:
+        """Half of the changes widen the predicate of the first link."""
+        self.job = replace(self.job, offers=True)
+        for number, step in enumerate(list(self.steps)):
+            if step.do in ("upgrade", "reconfigure") and self._rng.random() < 0.5:
+                self.steps[number] = replace(step, object=0)
+                self.steps.append(Step(step.at + self._turn, "publish", 0, 0, 2, 0, 6, 1.0))
+
+    def sites(self) -> None:
+        pick, options, (near, far) = self._rng.choice, self.options, GATEWAY_NAMES
+        sites = {name: pick(("", "", near, far)) for name in self._programs}
+        sites[pick((self._programs[0], self._programs[0], self._programs[-1]))] = near
+        self._lengthen_ways(sites=tuple((name, at) for name, at in sites.items() if at))
+        first = self._first + len(self._programs) + options.guest
+        gateways = range(first, first + len(self.options.gateways))
+        self._add(0.35, "crash", pick(gateways), 0.05, 0.5, 3.0, LONG)
+        self._add(0.35, "isolate", pick(gateways), 0.5, 2.0, LONG)
+
+    def firewalls(self) -> None:
+        """Everybody can dial the brokers that may have the directory."""
+        rng, options = self._rng, self.options
+        brokers = () if options.replicated else BROKER_NAMES[: options.brokers]
+        blocked = [(HUB, name) for name in self._programs if rng.random() < 0.4]
+        for pair in combinations((*brokers, *self._programs), 2):
+            blocked += rng.choice(([], [pair], [pair[::-1]], *[[pair, pair[::-1]]] * 2))
+        self._lengthen_ways(blocked=tuple(blocked))
+
+    @property
+    def _programs(self) -> list[str]:
+        options = self.options
+        members = [MEMBERS_HOST] * options.members
+        return [*SOURCE_NAMES[: options.sources], *SINK_NAMES[: options.sinks], *members]
+
+    def _lengthen_ways(self, **changes: Any) -> None:
+        """A frame may now be lost on each of four legs."""
+        self.options = replace(self.options, loss=min(self.options.loss, 0.02), **changes)
 
     def _add(self, chance: float, do: FaultKind, host: int, *lengths: float) -> None:
         """A fault beside another step or fault, with events before it, during it and after it."""

@@ -67,6 +67,8 @@ BY_COUNTS = {
     F.LAGGING: "returns to a stream",
     F.UNDECIDED: "undecided rows",
     F.FIELDS: "projected events checked",
+    F.GATEWAY: "parcels with data from gateways",
+    F.OFFER: "offers without a flow",
     F.SPOOL: "events spooled with a broker",
 }
 
@@ -101,6 +103,7 @@ class Play:
         self._programs.took_effect(
             F.ROUTING, any(isinstance(e.spec.role, RelayRole) for e in stages)
         )
+        self._publishers.look_at_offer()
         for step in scenario.steps:
             world.soon(step.at, partial(self._do, step))
         faults.plan(scenario.faults)
@@ -132,7 +135,7 @@ class Play:
     def _invite(self) -> None:
         world = self._world
         for name, host in world.hosts.items():
-            if not host.member.is_broker:
+            if not host.member.is_broker or host.member.gateway:
                 world.make_home(name)  # every program has a supervisor
         if world.options.members:
             roles = tuple((role, "*") for role in (PUBLISH, SUBSCRIBE, DERIVE))
@@ -352,6 +355,7 @@ class Play:
                 e.narrow.by == "where" and e.batches() for e in self._readers.all if e.narrow
             ),
             F.SLOW: world.slow,
+            F.FIREWALL: world.options.blocked and world.counts["parcels with data from others"],
             F.FULL_SPOOL: world.counts["waits for a full spool"] + world.counts["events dropped"],
             F.LEASE: world.options.lease,
         }

@@ -6,11 +6,12 @@ import random
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from itertools import dropwhile
+from itertools import dropwhile, filterfalse
 from typing import NamedTuple
 
 from activebroker.core.errors import Closed
 from activebroker.events import Batch, describe, encode
+from activebroker.matching.offers import Offer
 from activebroker.protocol.numbered import begin_of
 from activebroker.protocol.requests import (
     CloseSupplier,
@@ -57,10 +58,12 @@ from activebroker.simulation.model.job import (
     LEFT,
     MEMBER,
     MEMBERS_HOST,
+    OFFERER,
     RIGHT,
     SOURCE,
     Job,
 )
+from activebroker.simulation.model.machines import is_unserved
 from activebroker.simulation.model.scenario import SOURCE_NAMES, Options, Step
 from activebroker.simulation.model.systems import Topic
 from activebroker.simulation.world.host import Host
@@ -109,6 +112,7 @@ def hosts_by_supplier(job: Job, options: Options) -> dict[str, str]:
     """Of the first root, without the numbered supplier."""
     hosts = {f"s{n + 1}": SOURCE_NAMES[n % options.sources] for n in range(job.suppliers)}
     hosts |= {f"{SOURCE}/p{n}": "" for n in range(options.partitions)}
+    hosts |= {OFFERER: SOURCE_NAMES[options.sources - 1]} if job.offers else {}
     return hosts | ({MEMBER: MEMBERS_HOST} if options.members else {})
 
 
@@ -188,7 +192,7 @@ class Publishers:
                 yield from self._open_lane(own)
                 continue
             outlet = yield from self._programs.insist(
-                OpenSupplier(own.root, own.name, ""), own.host
+                OpenSupplier(own.root, own.name, "", offer=self._offer(own)), own.host
             )
             host, root = self._world.hosts[own.host], self._chain.channels[own.root]
             supply = host.open_supply(outlet, lambda batch: None)
@@ -196,10 +200,33 @@ class Publishers:
             root.supplied_at.add(host.name)
             self._programs.users.suppliers.append(own.supplier)
 
+    def _offer(self, own: Publisher) -> str:
+        if own.name != OFFERER or not self._job.links:
+            return ""
+        gate = first_gate(self._job.links[0].kind)
+        return Offer(f"gate IN ({gate + 1}, {gate + UNWANTED})", READING).json
+
+    def _offered(self, events: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
+        """The first link wants them from its version 1 on."""
+        kind = self._job.links[0].kind
+        is_wanted = self._chain.confirmed[kind] > 0
+        self._world.counts["offered events after a widening"] += len(events) * is_wanted
+        gate = first_gate(kind) + (1 if is_wanted or kind in UNGATED else UNWANTED)
+        return [(time, group, gate) for time, group, _ in events]
+
+    def look_at_offer(self) -> None:
+        if self._job.offers and is_unserved(self._world.directory, LEFT, OFFERER):
+            self._world.counts["offers without a flow"] += 1
+
+    def _holds_no_watermark(self, own: Publisher) -> bool:
+        if own.name != OFFERER or self._chain.asked[self._job.links[0].kind]:
+            return False
+        return bool(self._world.counts["offers without a flow"])
+
     def _open_lane(self, own: Publisher) -> Script[None]:
         def open(lanes: Lanes) -> Lane:
             order = CAUSAL if self._options.causal and own.root == LEFT else None
-            return lanes.open(own.root, own.name, READING, order=order)
+            return lanes.open(own.root, own.name, READING, order=order, offer=self._offer(own))
 
         def killed(count: int) -> None:
             del own.rows[count:]
@@ -274,7 +301,7 @@ class Publishers:
     def publish_last(self, numbers: range) -> None:
         """Events that all filters want, each in a window of its own. Those with negative numbers
         only precede the last events."""
-        for own in self.open:
+        for own in filterfalse(self._holds_no_watermark, self.open):
             self._send(
                 own, [(LAST_TIME // UNIT + 10 * n + 4, 0, 0) for n in numbers], numbers.start >= 0
             )
@@ -296,6 +323,8 @@ class Publishers:
         rng, links = self._random, self._job.links
         own.clock += rng.choice((0, 1, 1, 2, 4))
         time, group = own.clock - rng.choice((0, 0, 0, 0, 0, 1, 2, 3, 6)), rng.randrange(4)
+        if own.name == OFFERER:  # in time order, because only some of its events arrive
+            return own.clock, group, 0
         gated = [each for each in links if each.kind not in UNGATED]
         chance, number = rng.random(), rng.randrange(64)
         if chance < 0.2 and (link := pick([each for each in links if each.fails], number)):
@@ -309,6 +338,7 @@ class Publishers:
         self, own: Publisher, events: list[tuple[int, int, int]], is_last: bool = False
     ) -> None:
         world, first, readings = self._world, len(own.rows), []
+        events = self._offered(events) if self._offer(own) else events
         stream = self._number if own.name == BATCHES and not self._job.keeps else 0
         versions = self._chain.confirmed.copy(), self._chain.asked.copy()
         rows = self._chain.table.synced, len(self._chain.table.rows)

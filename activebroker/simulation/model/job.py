@@ -47,6 +47,7 @@ STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact"
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
 SOURCE, BATCHES = "in", "batches"  # the names of the source, and of the numbered supplier
+OFFERER = "o1"
 MEMBER, MEMBERS_HOST = "ann", "~ann:home"
 
 _PROPERTIES: dict[Property, tuple[str, ...]] = {
@@ -131,6 +132,7 @@ class Job:
     blooms: bool = False  # their keys go upstream as a Bloom filter, however few they are
     crowd: tuple[Narrow, ...] = ()
     fields: int = 0  # a seed for the fields of its subscriptions; 0: they want all
+    offers: bool = False  # one more supplier has only events that the first link does not want yet
     spool_bytes: int = 1 << 30
     drops: bool = False  # a full spool does; otherwise its suppliers wait
 

@@ -90,6 +90,14 @@ def served_by(hub: Node, outlet: int) -> list[str]:
     return list(dict.fromkeys(flow.inlet.node for flow in flows))
 
 
+def is_unserved(hub: Node, channel: str, supplier: str) -> bool:
+    """Whether no flow leaves a supplier, as the directory at `hub` knows."""
+    assert hub.directory is not None
+    graph = hub.directory.graph
+    outlets = graph.channels[channel].outlets.values()
+    return not any(list(graph.out_of(each.id)) for each in outlets if each.supplier == supplier)
+
+
 def suppliers_of(hub: Node, channel: str) -> set[str | None]:
     """The suppliers of a channel that the directory at `hub` knows."""
     assert hub.directory is not None

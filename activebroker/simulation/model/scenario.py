@@ -20,6 +20,7 @@ HUB = "hub"  # keeps the directory
 BROKER_NAMES = ("atlanta", "dallas", "denver")
 SOURCE_NAMES = ("east", "north", "south")
 SINK_NAMES = ("west", "home")
+GATEWAY_NAMES = ("pier", "port")
 
 MACHINES: dict[str, type[Enum]] = {
     "initiator": InitiatorState,
@@ -141,6 +142,20 @@ class Options:
     burst: int = 1  # times the events that a step publishes
     shared_from: int = 0  # so many flows to one node share a stream; 0: as usual
     spools: tuple[str, ...] = ()  # the hosts that have one
+    blocked: tuple[tuple[str, str], ...] = ()  # the first host cannot dial the second
+    sites: tuple[tuple[str, str], ...] = ()  # programs, and the gateways through which they join
+
+    @property
+    def gateways(self) -> list[str]:
+        return sorted({gateway for _, gateway in self.sites})
+
+    def site_of(self, name: str) -> str:
+        return next((pair[1] for pair in self.sites if name in pair), "")
+
+    def can_dial(self, name: str, other: str) -> bool:
+        """Only a gateway dials out of its site, and nobody dials in."""
+        own, theirs = self.site_of(name), self.site_of(other)
+        return (own == theirs or (own == name and not theirs)) and (name, other) not in self.blocked
 
     @property
     def brief(self) -> float:
@@ -205,8 +220,8 @@ class Fault:
     A "data" makes a broker's data directory full or failing for those seconds; `other` picks. A
     "wipe" crashes a broker, which is back with an empty one; unless that loses the majority.
 
-    An "isolate" cuts the host off from all others. A "spool" makes the disk of its spool full or
-    failing; `other` picks.
+    An "isolate" cuts the host off from all others, except a gateway from its site. A "spool" makes
+    the disk of its spool full or failing; `other` picks.
 
     A "claim" is of another process for the host's name: for as long as that answers, in vain.
 

@@ -42,7 +42,11 @@ class Flows:
         if frame[0][:1] == MARK:
             return self._letter(frame[0])
         if frame[0][:1] == parcel.MARK:
-            return "", None
+            inner = parcel.unwrap(frame[0])
+            if not isinstance(inner, parcel.Parcel) or inner.piece is not None:
+                return "", None
+            what, move = self.describe((inner.head, frame[1]))
+            return what and f"{what} ({inner.origin} to {inner.target})", move
         head = decode(frame[0])
         match head.body:
             case Heard() | TypeAnnounced() | CreditReturned():

@@ -115,8 +115,10 @@ class Host:
         self.spool = world.spools.get(self.name)
         self.workers = Workers(world, self)
         self.disk: DataThread | None = None
+        via = member.via
+        gateway = Member(via, via, True, 0, via, gateway=True) if via else None
         if world.options.replicated:
-            contact, store = world.contact(), Store(dict(blocks))
+            contact, store = gateway or world.contact(), Store(dict(blocks))
             self.node = ReplicatedNode(
                 member, contact, self.registry, Budget(), before, BATCHES + world.era, store, stored
             )
@@ -127,6 +129,7 @@ class Host:
             )
             self.workers.store.blocks.update(blocks)
             self.node.peers.members.setdefault(HUB, Member(HUB, HUB, True, 0))
+        self.node.forwarding.hops.gateway = gateway
         self.program: Program[Any, Any] = Program()  # what its users have asked for
         self.rejoins = before is not None
         self.rejoining = False  # it has not laid yet all that it had
@@ -177,7 +180,9 @@ class Host:
     @property
     def may_be_lost(self) -> bool:
         """Whether it was silent, to somebody, for so long that it may be expelled."""
-        return self.world.silence.excuses(self.name, self.born)
+        world, via = self.world, self.member.via
+        is_silent = any(world.silence.excuses(each, self.born) for each in (self.name, via))
+        return is_silent or via in world.deaths
 
     # --- what happens to it -------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from activebroker.node.inputs import FrameArrived
 from activebroker.node.registrar.messages import MARK
+from activebroker.protocol import parcel
 from activebroker.protocol.messages import Heard
 from activebroker.protocol.specs import Member
 from activebroker.simulation.model.scenario import Options
@@ -58,6 +59,9 @@ class Network:
             ways = self.route(source.name, peer), self.route(peer, source.name)
             if address is None or any(way.cut_until > now for way in ways):
                 return  # to connect takes both ways
+            if not self.options.can_dial(name, peer):
+                self._course.counts["dials blocked"] += 1
+                return
             self.connected[pair] = None
         course, options, happens = self._course, self.options, self._happens
         random = self._random.random
@@ -126,9 +130,14 @@ class Network:
 
     def _send(self, source: Member, peer: str, after: float, frame: tuple[bytes, Any]) -> None:
         # Somewhere a heartbeat is always on its way: nobody waits for it. (Its tag is in its head.)
+        is_ping = False
+        if frame[0][:1] == parcel.MARK:
+            is_ping = not isinstance(parcel.unwrap(frame[0]), parcel.Parcel)
+            by = "gateways" if source.gateway else "others"
+            self._course.counts[f"parcels with data from {by}"] += bool(frame[1])
         send = (
             self._course.later
-            if HEARTBEAT in frame[0] or frame[0][:1] == MARK
+            if is_ping or HEARTBEAT in frame[0] or frame[0][:1] == MARK
             else self._course.soon
         )
         send(after if after > 0.0 else 0.0, lambda _: self._arrive(source, peer, frame))

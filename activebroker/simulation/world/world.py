@@ -98,12 +98,15 @@ class World(Surroundings):
         self._registrar: Registrar | None = None  # the copy that has come furthest
         self._progress = 0, 0.0  # how far, and when
         for number, name in enumerate((HUB, *names)):
-            address = None if name in tuple(undialable) else name
+            address = None if name in tuple(undialable) or (HUB, name) in options.blocked else name
             zone = "z" * (number % options.zones)
             is_broker = name in (HUB, *brokers)
             replica = "any" if is_broker and options.replicated else ""
             member = Member(name, address, is_broker, 1, zone, options.routing, replica)
             member = structs.replace(member, is_guest=name in guests)
+            if site := options.site_of(name):
+                via = "" if is_broker else site
+                member = structs.replace(member, zone=site, replica="", gateway=is_broker, via=via)
             again = options.rejoining and not member.is_broker
             self.hosts[name] = Host(self, member, NOTHING if again else None)
         self.inspect: Callable[[Host], Iterable[str]] | None = None
@@ -157,6 +160,7 @@ class World(Surroundings):
     def asker(self) -> Host:
         """A broker that takes the requests of operators, and of processes that want to join."""
         brokers = (each for each in self.alive() if each.member.is_broker and each.serves)
+        brokers = (each for each in brokers if not each.member.gateway)
         return next((each for each in brokers if not is_orphan(each.node)), self.hosts[HUB])
 
     def contact(self) -> Member | None:
