@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from itertools import accumulate
 
+from activebroker.core.combinations import Feature
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
@@ -81,7 +82,7 @@ class Excuse(StrEnum):
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
     REPEATED = "events: sent again, and reach a subscription by a new way"
     EARLY_REPLAY = "events: replayed before a recovered filter has had all its input again"
-    DROPPED = "a full spool has dropped events that a lost node had sent"
+    DROPPED = "events: dropped by a full spool after a lost node had sent them"
     REVIVED = "events: missed by a stopped filter that an upgrade restarts"
     AHEAD = "events: a lost consumer was ahead of a keyed state"
 
@@ -124,6 +125,10 @@ class Allowance:
     def _refusal(self, error: ActiveBrokerError, host: Host) -> Excuse | None:
         world, cause, node = self._world, error.cause, error.details.get("node")
         if cause in _MISTAKES:
+            return Excuse.MISTAKE
+        if Feature.ABSENT_DEVICE.value in str(error) and world.deaths.keys() & world.spools.keys():
+            return Excuse.DEAD_PARTY
+        if Feature.AT_DEVICE.value in str(error) and node in world.spools:
             return Excuse.MISTAKE
         if edge_faults.refuses(world.costly, error):
             return Excuse.REQUEST_AT_EDGE

@@ -16,6 +16,7 @@ from activebroker.io.driver.readers import Readers
 from activebroker.node import effects as fx
 from activebroker.node.effects import Legacy
 from activebroker.node.execution.block_store import Store
+from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.node.inputs import (
     BacklogTaken,
     BatchConsumed,
@@ -130,6 +131,8 @@ class Host:
             self.workers.store.blocks.update(blocks)
             self.node.peers.members.setdefault(HUB, Member(HUB, HUB, True, 0))
         self.node.forwarding.hops.gateway = gateway
+        if self.spool is not None:
+            self.workers.store.checkpoints = CheckpointFiles(self.spool.storage)
         self.program: Program[Any, Any] = Program()  # what its users have asked for
         self.rejoins = before is not None
         self.rejoining = False  # it has not laid yet all that it had
@@ -547,6 +550,7 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.StoreBlock: _by_workers(Workers.keep),
     fx.ReadBlock: _by_workers(Workers.keep),
     fx.DropBlocks: _by_workers(Workers.keep),
+    fx.UseSpool: _by_workers(Workers.keep),
     fx.ReadAhead: _by_workers(Workers.read_ahead),
     fx.UnloadStage: _by_workers(Workers.unload),
     fx.StoreData: Host._store_data,

@@ -92,7 +92,7 @@ class Users:
     def __init__(self, world: World, options: Options) -> None:
         self.world = world
         self.options = options
-        self.brokers = [*BROKER_NAMES[: options.brokers], HUB]
+        self.brokers = [*BROKER_NAMES[: options.brokers], *options.gateways, HUB]
         self.channels: list[Channel] = []
         self.suppliers: list[Supplier] = []
         self.consumers: list[Consumer] = []

@@ -103,7 +103,9 @@ class World(Surroundings):
             is_broker = name in (HUB, *brokers)
             replica = "any" if is_broker and options.replicated else ""
             member = Member(name, address, is_broker, 1, zone, options.routing, replica)
-            member = structs.replace(member, is_guest=name in guests)
+            member = structs.replace(
+                member, is_guest=name in guests, spool=name * (name in self.spools)
+            )
             if site := options.site_of(name):
                 via = "" if is_broker else site
                 member = structs.replace(member, zone=site, replica="", gateway=is_broker, via=via)
