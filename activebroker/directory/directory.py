@@ -46,6 +46,7 @@ from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.switches import switch
 from activebroker.directory.handlers.watermarks import Watermarks
 from activebroker.directory.logs.consumer_groups import Groups
+from activebroker.directory.logs.histories import answered
 from activebroker.directory.logs.numbered_batches import begin_batch, end_batch
 from activebroker.directory.logs.replays import remind, start_replay
 from activebroker.directory.model.channels import Root
@@ -70,6 +71,7 @@ from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, St
 from activebroker.protocol.devices import ForgetDevice, ReportSpool
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
+from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, LettersPosted, ReadLetters, ReplayLetters
 from activebroker.protocol.members import AccessRequest, BreachSeen
 from activebroker.protocol.messages import (
@@ -236,6 +238,8 @@ class Directory:
                 dead_letters.read(self.context, body, done)
             case CommitSource():
                 self._sources.commit(body, done)
+            case ReportAnswer():
+                answered(self.context, body, done)
             case ReportSpool():
                 devices.reported(self.context, body, done)
             case DescribeConnector(name):

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 from activebroker.directory.engine.context import Done
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
+from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.effects import TakeBacklog
 from activebroker.protocol.orders import AwaitBacklog
+
+
+def _is_behind(outlet: Outlet, subscriber: str) -> bool:
+    return isinstance(outlet, SpoolOutlet) and subscriber in outlet.behind
 
 
 class Backlogs:
@@ -25,7 +31,7 @@ class Backlogs:
             self.review()
         elif outlet is None or outlet.ended or outlet.supplier is None:
             done(True, None)
-        elif order.resent and outlet.will_resend:
+        elif order.resent and (outlet.will_resend or _is_behind(outlet, order.subscriber)):
             done(None, None)
         else:
             self._count += 1

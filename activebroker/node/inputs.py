@@ -14,13 +14,14 @@ from msgspec import Struct, field
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch
 from activebroker.filters import Failure, RunResult
-from activebroker.matching import Chunk
+from activebroker.matching import Chunk, Interest
 from activebroker.node.effects import GiveHelp
 from activebroker.protocol.copies import FromCopy
 from activebroker.protocol.flows import StreamEnded
+from activebroker.protocol.history import Gap
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.portions import PortionRun
-from activebroker.protocol.specs import Offsets
+from activebroker.protocol.specs import Offset, Offsets
 from activebroker.protocol.stage_spec import Savepoint
 from activebroker.protocol.status import Activity, Usage
 from activebroker.protocol.timers import Timer
@@ -75,6 +76,27 @@ class RecordsRead(Struct, frozen=True):
     outlet: int
     batch: Batch | None
     seq: int
+
+
+class HistoryWanted(Struct, frozen=True):
+    """What a subscriber needs of a spool; see `flow/spool_outlet.py`."""
+
+    subscriber: str
+    position: int | None  # None: that of the time, or after what it `had`
+    upto: int
+    time: int
+    had: Offset
+    where: Interest
+
+
+class HistoryRead(Struct, frozen=True):
+    outlet: int
+    wanted: HistoryWanted
+    seqs: range = range(0)
+    batches: tuple[Batch, ...] = ()  # those of them that may match
+    first: int = 0  # the position of the time, if that was looked up
+    gap: Gap | None = None  # before them
+    error: Error | None = None
 
 
 class SourceDriven(Struct, frozen=True):
@@ -312,6 +334,7 @@ Input = (
     | PeerAbsent
     | BatchPublished
     | RecordsRead
+    | HistoryRead
     | SourceDriven
     | ConnectorReported
     | BacklogTaken

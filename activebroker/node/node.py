@@ -53,6 +53,7 @@ from activebroker.node.inputs import (
     FellBehind,
     FrameArrived,
     HelpGiven,
+    HistoryRead,
     InletClosed,
     InletOpened,
     Input,
@@ -214,6 +215,8 @@ class Node(Components):
             case RecordsRead(outlet, batch, seq):
                 self.outlets.read(outlet, None if batch is None else Chunk(batch), seq)
                 self.throttle.watch(outlet)
+            case HistoryRead():
+                self.outlets.read_history(input)
             case SourceDriven() | ConnectorReported():
                 self.orders.connectors.driver_answered(input)
             case PeerHeard(peer):

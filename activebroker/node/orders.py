@@ -230,8 +230,7 @@ class Orders:
         assert not isinstance(order, LocateInLog | AwaitLogEnd | AwaitInput)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
-                opened = self._outlets.open(outlet, channel, supplier, stream, again)
-                opened.spooled = order.spooled
+                opened = self._outlets.open(outlet, channel, supplier, stream, again, order.spooled)
                 if order.source or order.spooled:
                     opened.serve_source(order.seq)
             case CloseOutlet(outlet, finished):

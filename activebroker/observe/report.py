@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 from activebroker.core import decoding
 from activebroker.core.deprecated import former_field
 from activebroker.matching import Interest
+from activebroker.protocol.history import AnswerStatus
 from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import (
     BlockStatus,
@@ -88,6 +89,7 @@ class Channel(msgspec.Struct, frozen=True):
     pushed_keys: str = ""
     fields: tuple[str, ...] | None = None
     exact_transform: bool = False
+    answers: tuple[AnswerStatus, ...] = ()
 
     @property
     def exactness(self) -> str:

@@ -46,6 +46,12 @@ def tables(report: Report) -> RenderableType:
         parts.append(_table("Filters that wait for a place", ("channel", "why"), why))
     if instead := [channel for channel in report.channels if channel.instead]:
         parts.append(_instead(instead))
+    if answers := [
+        (c.name, a.supplier, a.state, a.gap) for c in report.channels for a in c.answers
+    ]:
+        parts.append(
+            _table("Answers from spools", ("channel", "supplier", "state", "gap"), answers)
+        )
     if unstarted := [(each.name, each.unstarted) for each in report.channels if each.unstarted]:
         parts.append(_table("Filters that wait for a consumer", ("channel", "why"), unstarted))
     if failed := [each for each in report.derivations if each.failure]:

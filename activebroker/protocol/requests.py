@@ -7,6 +7,7 @@ from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.devices import Count, ForgetDevice, ReportSpool, SpoolId
 from activebroker.protocol.groups import GroupRequest
+from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
 from activebroker.protocol.members import AccessRequest
 from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
@@ -297,6 +298,7 @@ Question = (
     | DescribeFilter
     | CommitSource
     | ReportSpool
+    | ReportAnswer
     | DescribeConnector
 )
 

@@ -6,6 +6,7 @@ import msgspec
 
 from activebroker.core.deprecated import former_field
 from activebroker.filters.needs import Needs
+from activebroker.protocol.history import AnswerStatus
 
 
 class FlowStatus(msgspec.Struct, frozen=True, gc=False):
@@ -179,6 +180,7 @@ class SubscriptionStatus(msgspec.Struct, frozen=True, gc=False):
     node: str
     where: str | None = None  # its predicate, unless it wants all events
     right: str = ""  # of its member
+    answers: tuple[AnswerStatus, ...] = ()  # if it has begun in the past of spools
 
 
 class DeviceStatus(msgspec.Struct, frozen=True, gc=False):
@@ -204,6 +206,7 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     asked: str = ""
     instead: str = ""
     unstarted: str = ""  # why its replay has not begun
+    answers: tuple[AnswerStatus, ...] = ()  # if it has begun in the past of spools
     filter: str | None = None
     predicate: str | None = None
     exact: bool | None = None

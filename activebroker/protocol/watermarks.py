@@ -90,6 +90,7 @@ class HoldSupplier(Request, frozen=True):
     outlet: int
     channel: str
     reason: str  # empty: no longer
+    heads: tuple[str, ...] = ()  # on its way; one that reads the spool's history waits instead
 
 
 class Warn(Request, frozen=True):

@@ -21,12 +21,14 @@ from activebroker.io.driver.host import Steps
 from activebroker.io.driver.partition import Demand, Partition
 from activebroker.matching import EVERYTHING
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.inputs import Input
 from activebroker.protocol.devices import ReportSpool
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import CloseSupplier, OpenChannel, OpenSupplier
 from activebroker.protocol.sources import Cursor
 from activebroker.protocol.specs import CAUSAL
+from activebroker.spool.history import History
 from activebroker.spool.lane import Lane
 
 log = logging.getLogger(__name__)
@@ -61,12 +63,15 @@ class Feed(Partition):
         self.stream = 0
         self.is_logged = self.is_wanted = False
         self._lane, self._taken = lane, seq
+        self.history = History(lane, host.wake)
 
     @property
     def backlog(self) -> range:
         return range(self._taken, self._lane.next)
 
     def inputs(self, outlet: Outlet) -> Iterator[Input]:
+        assert isinstance(outlet, SpoolOutlet)
+        yield from self.history.inputs(outlet)
         yield from super().inputs(outlet)
         self._taken = outlet.offsets[self.supplier][1]
 
@@ -149,7 +154,7 @@ class Forwarder:
         host.supply(feed)
         yield from self._until(lambda: feed.seen, feed)
         if feed.stream != record.stream:
-            lane.store(stream=feed.stream)
+            lane.store(stream=feed.stream, first_stream=record.first_stream or feed.stream)
         self.feed = feed
         return feed
 
@@ -192,6 +197,8 @@ class Forwarder:
             record, limit = lane.record, self._limit()
             if (record.type, record.offer) != (self._opened.type, self._opened.offer):
                 return
+            if feed.history.read(self.sent):
+                feed.filled()
             if taken is None and not batches and max(self.sent, record.cursor) < limit:
                 batches += lane.read(max(self.sent, record.cursor), limit)
             if taken is None and (batches or self.sent < limit):
@@ -199,6 +206,7 @@ class Forwarder:
                 offered = limit if batch is None else batch.last_seq + 1
                 taken = self._watched(feed.offer(batch, offered, ALL))
             wait, is_last = self._report(), bool(record.boundaries) or not lane.is_open
+            wait = min(wait, feed.history.report(host.now(), self._request))
             if synced is None and syncing < self.sent:
                 if host.now() >= due - 1e-6 or lane.is_urgent or (is_last and taken is None):
                     lane.is_urgent &= taken is not None
@@ -208,7 +216,7 @@ class Forwarder:
                     wait = min(wait, due - host.now())
             elif synced is None and taken is None:
                 self._acknowledged(feed, self.sent)  # its subscribers may have changed
-                if record.boundaries or not self.is_needed:
+                if (record.boundaries or not self.is_needed) and not feed.history.is_busy:
                     return
             yield wait
 
@@ -254,6 +262,9 @@ class Forwarder:
 
     def _ask(self, body: CallBody) -> Steps[Any]:
         return self._result(self._host.ask(body, REQUEST_TIMEOUT))
+
+    def _request(self, body: CallBody) -> Future[Any]:
+        return self._watched(self._host.ask(body, REQUEST_TIMEOUT))
 
     def _result(self, future: Future[Any]) -> Steps[Any]:
         yield from self._until(self._watched(future).done)

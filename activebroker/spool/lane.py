@@ -47,6 +47,7 @@ class LaneRecord(msgspec.Struct, frozen=True):
     fabric: str = ""  # in which the cursor has advanced
     logged: bool = False  # its channel had a log there
     awaits: bool = False  # in another fabric, it waits for a first subscriber
+    first_stream: int = 0
 
 
 def lane_name(channel: str, supplier: str) -> str:

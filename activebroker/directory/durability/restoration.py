@@ -13,6 +13,7 @@ from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.roles import Keeper, Log, Partitioner, Sequencer
 from activebroker.directory.persistence.format import (
     ABSENT,
+    ANSWER,
     BASE,
     CHANNEL,
     CHECKPOINT,
@@ -38,6 +39,7 @@ from activebroker.directory.plans.plan import PartialRole, Step, install, role_b
 from activebroker.filters import Envelope
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.copies import CODE
+from activebroker.protocol.history import Answer
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SinkRole
 from activebroker.protocol.specs import UNPLACED, Checkpoint, Cut, Had, Offsets, SavedOutput
 from activebroker.protocol.tables import Stretch
@@ -135,6 +137,8 @@ def _derived(
         if (moved := records.of(CODE, name).get(MOVED)) is not None:
             channel.recovery.moved_as = decode(moved, type=Envelope)
             channel.recovery.start = _checkpoint(records, name) or NoCheckpoint.MISSING
+    for supplier, value in sorted(records.of(ANSWER, name).items()):
+        channel.recovery.answers[supplier] = decode(value, type=Answer)
     for table, value in sorted(records.of(LOADED, name).items()):
         channel.recovery.loaded[table] = decode(value, type=int)
     if isinstance(channel, Keeper) and channel.checkpoint is not None:

@@ -223,7 +223,7 @@ class Pushdown:
         Places are asked in the order in which events pass them, since one that has ended, or is
         lost, cannot tell what it has sent.
         """
-        if not isinstance(channel, Derived):
+        if not isinstance(channel, Derived) or channel.unfed:
             return {}
         if channel.whole_after is None:
             found = [(yield from self._whole_after(channel.parent))]

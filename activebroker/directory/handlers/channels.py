@@ -25,6 +25,7 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers import devices
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.switches import admit
+from activebroker.directory.logs.histories import past_of, warn_of_unspooled
 from activebroker.directory.logs.replays import start_replays
 from activebroker.directory.logs.required_logs import log_notices, logs_of
 from activebroker.directory.model.channels import Derived, Inlet, Root
@@ -229,7 +230,7 @@ class Channels:
                 "release. Shorten it, or use the same activebroker release on both sides."
             )
         if body.since is not None:
-            channel = log_since(self._graph, channel, body.since)
+            channel = past_of(self._graph, channel, body.since)
         if isinstance(channel, Derived) and channel.stopped and not channel.stages:
             raise FilterStopped(
                 f"The filter of channel {channel.name!r} was stopped: see its errors. Upgrade it, "
@@ -249,6 +250,7 @@ class Channels:
         except ActiveBrokerError:
             yield from self._wiring.remove_inlet(channel, body.inlet)
             raise
+        warn_of_unspooled(self._context, channel, inlet)
         return channel.known_as
 
     def find_log(self, body: FindLog) -> Change[LogInfo]:

@@ -24,6 +24,7 @@ from activebroker.directory.engine.changes import AwaitStored, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.table_references import check_name, check_tables, with_defaults
+from activebroker.directory.logs.histories import past_of
 from activebroker.directory.logs.replays import plan_replays, remind_later, start_replays
 from activebroker.directory.logs.required_logs import log_notices
 from activebroker.directory.model.channels import Channel, Derived, Junction, Root
@@ -32,7 +33,6 @@ from activebroker.directory.model.names import (
     brokers,
     channel_named,
     check_place,
-    log_since,
     place_named,
     source_named,
     with_events,
@@ -97,8 +97,8 @@ class Derivations:
         sources = {e: logs.get(e) or with_events(source_named(graph, e)) for e in parents}
         for source in sources.values():
             check_right(right, source)
-        if logs and body.at == SUPPLIER:
-            body = replace(body, at=next(iter(logs.values())).home)
+        if body.at == SUPPLIER and (homes := [e.home for e in logs.values() if isinstance(e, Log)]):
+            body = replace(body, at=homes[0])
         parent = junction_for(self._context, body) if body.branches else sources[body.channel]
         is_away = body.again and body.log is not None and body.at not in self._members
         above = body.channel if logs and not body.branches else parent.known_as
@@ -195,13 +195,12 @@ class Derivations:
             why = f"Sink {channel.name!r} has other options"
             yield from self._teardown.recover(channel, why, prefers=places[0])
 
-    def _logs_for(self, body: Derive) -> dict[str, Log]:
-        """By parent, the logs from which a new filter is fed."""
+    def _logs_for(self, body: Derive) -> dict[str, Channel]:
+        """By parent, the logs from which a new filter is fed, or the channels with devices."""
         sources = {name: source_named(self._graph, name) for name in body.since}
         try:
             return {
-                name: log_since(self._graph, each, body.since[name])
-                for name, each in sources.items()
+                name: past_of(self._graph, each, body.since[name]) for name, each in sources.items()
             }
         except InvalidSubscription as error:
             if body.again:  # the program that restores the log may be later: this is asked again

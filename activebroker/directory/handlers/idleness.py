@@ -14,9 +14,10 @@ from activebroker.core.timeouts import REVIEW_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Calls, Change, Together
 from activebroker.directory.engine.context import Context
 from activebroker.directory.handlers.sources import Source, Sources
+from activebroker.directory.logs.histories import answers_to
 from activebroker.directory.model.channels import Derived, Made, Root
 from activebroker.directory.model.roles import Log
-from activebroker.directory.model.streams import awaited_by, suppliers_of
+from activebroker.directory.model.streams import awaited_by, reads_spools, suppliers_of
 from activebroker.filters.event_time.placeholders import SOURCE, is_placeholder
 from activebroker.protocol.orders import AwaitBacklog, ReportSent
 from activebroker.protocol.sources import ReportIdle
@@ -45,6 +46,9 @@ class Inquiry:
         for source in made.sources if names else ():
             if isinstance(source, Root):
                 found |= yield from self.at_suppliers(source, names, holder)
+                if reads_spools(made):
+                    reading = {e.supplier for e in answers_to(source, made) if e.state == "reading"}
+                    found |= set(names) if made.unfed else reading.intersection(names)
                 for relay in self._graph.relays_of(source):
                     if relay.supplier in names and made.name in relay.subscribers:
                         found |= yield from self._on_the_way(relay, [relay.supplier])

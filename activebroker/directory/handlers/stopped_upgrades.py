@@ -16,6 +16,7 @@ from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.upgrades import STAYS, Failure, accept, refusal, will_count
+from activebroker.directory.logs.histories import ask_again
 from activebroker.directory.logs.replays import read_on
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint
@@ -152,6 +153,7 @@ class StoppedUpgrades:
         channel.recovery.start = Checkpoint(before.state, before.inputs, outputs)
         channel.recovery.stopped = False
         read_on(channel, before.inputs)
+        ask_again(self._context, channel)
         self._graph.place(channel, UNPLACED, channel.engine or engine)
         self._context.recorder.checkpoint(channel)
 

@@ -11,10 +11,17 @@ from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.idleness import Inquiry, is_partition
 from activebroker.directory.handlers.sources import Sources
+from activebroker.directory.logs.replays import lineage
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
-from activebroker.directory.model.streams import excused_from, reads_log, streams_into, suppliers_of
+from activebroker.directory.model.streams import (
+    excused_from,
+    reads_log,
+    reads_spools,
+    streams_into,
+    suppliers_of,
+)
 from activebroker.filters.event_time.placeholders import shown
 from activebroker.protocol.devices import Device
 from activebroker.protocol.watermarks import (
@@ -117,11 +124,14 @@ class Watermarks:
         holder = outlets.get(body.holder)
         partition = (holder.supplier or "") if holder is not None and holder.source else ""
         its = [name for name in self._sources.all if partition and is_partition(partition, name)]
+        heads = tuple({each.name: None for each in lineage(channel) if reads_spools(each)})
         for name in (*body.freed, *body.ahead):
             if (own := outlets.get(name)) is not None:
                 is_sibling = own.source and any(is_partition(own.supplier or "", e) for e in its)
                 waits = name in body.ahead and own is not holder and not is_sibling
-                self._context.ask(own.node, HoldSupplier(own.id, channel.name, reason * waits))
+                self._context.ask(
+                    own.node, HoldSupplier(own.id, channel.name, reason * waits, heads)
+                )
 
     def warn(self, body: StallSeen) -> None:
         if (channel := self._channel(body.channel)) is not None:

@@ -3,6 +3,8 @@
 Such a filter is a subscriber of its parent's log, and is moved and recovered like any other. Where
 it begins is looked up once, so that every recovery begins at the same event. It has no flow until
 its output has a consumer, which would otherwise miss the first events.
+
+Without a log, it reads the spools of devices: see `histories.py`.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from activebroker.directory.engine.announcements import announce_first
 from activebroker.directory.engine.changes import Ask, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.logs.histories import warn_of_unspooled
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.names import source_named
 from activebroker.directory.model.parts import SUPPLIER
@@ -41,17 +44,17 @@ def place_of(channel: Channel, at: str) -> str:
 
 
 def plan_replays(
-    logs: Mapping[str, Log], since: Mapping[str, Since], waits: bool
+    logs: Mapping[str, Channel], since: Mapping[str, Since], waits: bool
 ) -> Change[dict[str, Replay]]:
     """The replays of a new filter, by parent. Raises NotInLog, InvalidSubscription and
     LogUnavailable."""
     replays = {}
     for name, start in since.items():
         # "All that is left" is looked up when the replay begins: retention continues until then.
-        deferred = waits and start == Since()
-        replays[name] = Replay(
-            name, start if deferred else (yield from _find(logs[name], start)), waits
-        )
+        found, source = start, logs[name]
+        if isinstance(source, Log) and not (waits and start == Since()):
+            found = yield from _find(source, start)
+        replays[name] = Replay(name, found, waits)
     return replays
 
 
@@ -62,13 +65,12 @@ def start_replay(context: Context, wiring: Wiring, body: StartReplay) -> Change[
 
 def start_replays(context: Context, wiring: Wiring, channel: Channel) -> Change[None]:
     """A channel has a consumer: start the replays that wait for one, here and above."""
-    for each in list(_lineage(channel)):
+    for each in list(lineage(channel)):
         remind_no_more(context, each)
         if (replay := each.definition.replay) is None or not replay.waits or each.closed:
             continue
-        assert isinstance(each.parent, Log)
         start = replay.start
-        if start == Since():
+        if start == Since() and isinstance(each.parent, Log):
             with suppress(ActiveBrokerError):  # then the log looks it up when it is back
                 start = yield from _find(each.parent, start)
         each.definition.replay = replace(replay, start=start, waits=False)
@@ -80,6 +82,7 @@ def start_replays(context: Context, wiring: Wiring, channel: Channel) -> Change[
             each.definition.replay = replay
             context.recorder.update(each)
             raise
+        warn_of_unspooled(context, each.parent, each)
 
 
 def read_on(channel: Derived, inputs: Offsets) -> None:
@@ -111,11 +114,11 @@ def remind(context: Context, name: str) -> None:
         log.warning("channel %r has no consumer yet: %s", name, WAITS)
 
 
-def _lineage(channel: Channel) -> Iterator[Derived]:
+def lineage(channel: Channel) -> Iterator[Derived]:
     if isinstance(channel, Derived):
         yield channel
         for each in channel.sources:
-            yield from _lineage(each)
+            yield from lineage(each)
 
 
 def _find(source: Log, since: Since) -> Change[Since]:

@@ -31,6 +31,7 @@ from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.interest import interest_of
 from activebroker.matching.rights import narrowed
 from activebroker.protocol.devices import Device
+from activebroker.protocol.history import Answer
 from activebroker.protocol.roles import FilterRole, Role
 from activebroker.protocol.specs import (
     BY_SUPPLIER,
@@ -63,6 +64,7 @@ class Inlet:
     incarnation: int = 0  # of a subscription's process
     had: Offsets = field(default_factory=dict)  # what a subscription that is made again has
     own_right: str = ""  # of a subscription
+    answers: dict[str, Answer] = field(default_factory=dict)  # likewise; see `logs/histories.py`
 
     @property
     def right(self) -> str:

@@ -7,6 +7,7 @@ from enum import Enum, auto
 
 from activebroker.directory.model.parts import Stage
 from activebroker.filters import Envelope
+from activebroker.protocol.history import Answer
 from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offsets, Replay
 from activebroker.protocol.tables import Stretch
 
@@ -19,7 +20,7 @@ class Definition:
     owner: str  # the process that derived the channel
     lease: float | None = None  # seconds that it lives without owner and consumer; None: for ever
     right: str = ""  # of the member that has derived it: see `rights.py`
-    replay: Replay | None = None  # it starts in the past: its parent is a log
+    replay: Replay | None = None  # it starts in the past, of a log or of spools
     gated: bool = False  # its filter is to begin at the marks of a switch
     restored: bool = False  # it begins anew, in place of a filter that was lost with its fabric
 
@@ -61,6 +62,7 @@ class Recovery:
     awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)
+    answers: dict[str, Answer] = field(default_factory=dict)  # see `logs/histories.py`
     connecting: bool = False  # it has restarted, and its flows are being opened
     # Of a filter that reads tables: its input since the checkpoint, by supplier; and by table, the
     # version at which that was loaded for it.

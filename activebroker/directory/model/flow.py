@@ -8,7 +8,8 @@ from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log, Partitioner
-from activebroker.protocol.specs import FlowSpec, Offsets, Since
+from activebroker.protocol.history import Answer
+from activebroker.protocol.specs import NOWHERE, FlowSpec, Offsets, Since
 
 
 @dataclass(slots=True)
@@ -29,6 +30,19 @@ class Flow:
         if (made := self.inlet.makes) is None:
             return member_of(self.inlet.node)
         return "" if isinstance(made, Relay) else made.envelope.author
+
+    @property
+    def start(self) -> Since | None:
+        """Where it begins in a log, or in a spool that has yet to answer."""
+        start, made, supplier = self.inlet.start, self.inlet.makes, self.outlet.supplier
+        if start is None or supplier is None:
+            return start
+        answer = (self.inlet if made is None else made.recovery).answers.get(supplier, Answer())
+        if answer.is_complete or not self.outlet.spooled:
+            return None
+        return Since(
+            time=start.time, had={supplier: max(answer.upto, start.had.get(supplier, NOWHERE))}
+        )
 
     def spec(
         self,
@@ -55,7 +69,7 @@ class Flow:
             resumes,
             follows,
             began or {},
-            self.inlet.start or log,
+            self.start or log,
             self.inlet.subscriber in before,
             isinstance(self.inlet.makes, Log),
             right=self.inlet.right,

@@ -207,7 +207,7 @@ class Graph:
     def serving(self, channel: Channel, own: Outlet, inlet: Inlet) -> Outlet:
         """The outlet that sends an inlet the events of a channel's outlet `own`: `own` itself, or
         that of the relay to which the inlet has been handed over."""
-        if own.supplier is None or inlet.relays or inlet.beside:
+        if own.supplier is None or inlet.relays or inlet.beside or inlet.start:
             return own
         relays = self.relays_of(channel, own.supplier)
         for relay in relays:

@@ -73,7 +73,8 @@ def log_of(graph: Graph, channel: Channel) -> Log:
             return each
     raise InvalidSubscription(
         f"Channel {channel.known_as!r} has no log, which since=, name= and positions() "
-        "need: keep its events with channel.log(path, at=broker).",
+        "need: keep its events with channel.log(path, at=broker). A datetime for since= also works "
+        "if suppliers keep their events: connect(address, spool=Spool(path, keep_seconds=...)).",
         cause=Cause.NO_LOG,
         channel=channel.known_as,
     )

@@ -80,9 +80,14 @@ def announced_to(made: Derived) -> dict[str, int]:
     return suppliers_of(made) | dict.fromkeys(awaited_by(made), 0)
 
 
+def reads_spools(channel: Derived) -> bool:
+    """Whether a filter starts in the past of its parent's devices."""
+    return channel.definition.replay is not None and isinstance(channel.parent, Root)
+
+
 def reads_log(channel: Channel) -> bool:
-    """Whether a channel's filter, or one above it, starts in the past."""
+    """Whether a channel's filter, or one above it, starts in the past of a log."""
     return isinstance(channel, Derived) and any(
-        head.definition.replay is not None or any(map(reads_log, head.sources))
+        (head.definition.replay and not reads_spools(head)) or any(map(reads_log, head.sources))
         for head in channel.heads
     )

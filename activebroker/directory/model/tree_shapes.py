@@ -24,7 +24,7 @@ class Branch:
     def of(cls, outlet: Outlet, flows: Iterable[Flow]) -> Branch:
         """An outlet with the flows out of it."""
         inlets = [flow.inlet for flow in flows if flow.crosses]
-        fixed = {each.node: None for each in inlets if each.makes is not None}
+        fixed = {each.node: None for each in inlets if each.makes is not None or each.start}
         movable = {each.node: None for each in inlets if each.node not in fixed}
         return cls(outlet, tuple(fixed), tuple(movable))
 

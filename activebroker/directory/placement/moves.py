@@ -252,6 +252,8 @@ class Moves:
     def _supplier_nodes(self, channel: Derived) -> list[str]:
         """The nodes of the outlets that feed a filter, if it can move there."""
         feeds = [outlet for outlet, _ in self._graph.feeds(channel)]
+        if channel.unfed:
+            feeds = list(channel.parent.outlets.values())
         stays = f"Channel {channel.name!r} stays where it was"
         if any(outlet.source for outlet in feeds):
             stays += ": its parent has a source"
@@ -315,8 +317,10 @@ class Moves:
         ]
 
     def _served(self, outlet: Outlet) -> list[Flow]:
-        """The flows that can be handed over. Flows inside a node stay: they use no link."""
-        return [f for f in self._graph.out_of(outlet.id) if f.crosses and not f.inlet.relays]
+        """The flows that can be handed over. Flows inside a node stay: they use no link. So do
+        those that read a spool's history."""
+        flows = self._graph.out_of(outlet.id)
+        return [f for f in flows if f.crosses and not (f.inlet.relays or f.inlet.start)]
 
     def _source(self, channel: Channel, own: Outlet, consumers: tuple[str, ...] | None) -> Outlet:
         """The outlet from which an offload takes consumers: the supplier's, or that of the relay

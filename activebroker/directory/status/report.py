@@ -12,6 +12,7 @@ from activebroker.core.names import member_of
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Change, in_groups
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.logs.histories import answers_to
 from activebroker.directory.logs.replays import WAITS, waits_for_consumer
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
 from activebroker.directory.model.demand import fields_sent, wants, why_no_less
@@ -152,7 +153,9 @@ def _is_own(channel: Channel, invited: Invited) -> bool:
 
 def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
     suppliers = {o.supplier: o.node for o in channel.outlets.values() if o.supplier}
-    subscriptions = [_subscription(each) for each in channel.inlets.values() if each.makes is None]
+    subscriptions = [
+        _subscription(channel, each) for each in channel.inlets.values() if each.makes is None
+    ]
     told = ChannelStatus(
         name=channel.name,
         type=channel.type.name,
@@ -177,6 +180,9 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         at=channel.at,
         asked=channel.placement.asked,
         instead=channel.placement.instead,
+        answers=()
+        if channel.outer or channel.closed
+        else tuple(a for e in channel.heads for a in answers_to(e.parent, e)),
         unstarted=WAITS if waits_for_consumer(channel) else "",
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,
@@ -193,9 +199,11 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
     )
 
 
-def _subscription(inlet: Inlet) -> SubscriptionStatus:
+def _subscription(channel: Channel, inlet: Inlet) -> SubscriptionStatus:
     where = None if inlet.interest.json == EVERYTHING.json else inlet.interest.json
-    return SubscriptionStatus(inlet.id, inlet.node, where, inlet.right)
+    return SubscriptionStatus(
+        inlet.id, inlet.node, where, inlet.right, tuple(answers_to(channel, inlet))
+    )
 
 
 def _relay(graph: Graph, relay: Relay) -> RelayStatus:

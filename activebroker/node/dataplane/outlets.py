@@ -22,10 +22,12 @@ from activebroker.node.dataplane.acknowledgements import Syncs
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import Shipment, with_counts
+from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.dataplane.flow.subscribers import Item, OutFlow
 from activebroker.node.dataplane.plane import Arrival, Plane, SharedArrival
 from activebroker.node.dataplane.stream_sender import Draft, StreamSender
 from activebroker.node.effects import CancelTimer, EndSupplier, RequiredLog, ResumeOutlet, SetTimer
+from activebroker.node.inputs import HistoryRead
 from activebroker.node.multicast.carrier import Carrier
 from activebroker.protocol.flows import (
     BEGUN,
@@ -93,10 +95,17 @@ class Outlets:
     # --- for the directory --------------------------------------------------------------------
 
     def open(
-        self, id: int, channel: str, supplier: str, stream: int | None = None, again: bool = False
+        self,
+        id: int,
+        channel: str,
+        supplier: str,
+        stream: int | None = None,
+        again: bool = False,
+        spooled: bool = False,
     ) -> Outlet:
         """Open a supplier's outlet; see `OpenOutlet`. Raises ProtocolError if the id is taken."""
-        outlet = self._add(Outlet(id, channel, supplier, self._carry, stream=stream), major=True)
+        kind = SpoolOutlet if spooled else Outlet
+        outlet = self._add(kind(id, channel, supplier, self._carry, stream=stream), major=True)
         outlet.totals.suppliers += 1
         if again and (at := self._before.streams.get((channel, supplier))) is not None:
             outlet.go_on(at, self._before.subscribers.get(channel, {}))
@@ -190,6 +199,8 @@ class Outlets:
             outlet is not None and outlet.is_elastic(spec),
             dict(known.passed) if known else {},
         )
+        if spec.log is not None and isinstance(outlet, SpoolOutlet):
+            opened = structs.replace(opened, begins=(outlet.stream, 0), began=(outlet.stream, 0))
         self._plane.tell(spec.target, opened)
         if self._carrier is not None:
             self._carrier.paths.opened(spec)
@@ -288,7 +299,7 @@ class Outlets:
         outlet.set_predicate(subscriber, interest)
         if outlet.is_source or outlet_id in self._plane.stages.folds:
             self._plane.touch(outlet_id)
-        return dict(outlet.offsets)
+        return outlet.reached(subscriber)
 
     def skip(self, outlet_id: int, subscriber: str, upto: Offsets) -> None:
         """Neither send a subscriber events up to these offsets, nor retain them for it."""
@@ -348,6 +359,9 @@ class Outlets:
     def hold(self, order: HoldSupplier) -> None:
         if (outlet := self._touched(order.outlet)) is None:
             return
+        if isinstance(outlet, SpoolOutlet) and outlet.hold_history(order):
+            self._context.effects.append(SetTimer(("held", outlet.id), SUPPLIER_HOLD_TIMEOUT))
+            return
         if not order.reason:
             outlet.held.pop(order.channel, None)
             return
@@ -361,7 +375,7 @@ class Outlets:
 
     def hold_no_more(self, outlet_id: int) -> None:
         if (outlet := self._touched(outlet_id)) is not None:
-            outlet.held.clear()
+            outlet.release()
 
     def read(self, outlet_id: int, chunk: Chunk | None, seq: int) -> None:
         """See `RecordsRead`."""
@@ -369,6 +383,12 @@ class Outlets:
             self.publish(outlet_id, chunk)
         outlet = self._plane.outlets[outlet_id]
         outlet.offsets[outlet.supplier or ""] = outlet.stream, seq
+        if outlet.spooled:  # a subscriber may be behind
+            self._plane.touch(outlet_id)
+
+    def read_history(self, found: HistoryRead) -> None:
+        if isinstance(outlet := self._touched(found.outlet), SpoolOutlet):
+            outlet.read(found)
 
     def fail_syncs(self, error: Callable[[], ActiveBrokerError]) -> None:
         """Nothing more will be acknowledged."""
@@ -459,6 +479,8 @@ class Outlets:
         know what is acknowledged; read what the subscribers of a log lack."""
         if isinstance(outlet, LogOutlet):
             self._context.effects += outlet.reads()
+        elif isinstance(outlet, SpoolOutlet) and outlet.review():
+            self._context.effects.append(ResumeOutlet(outlet.id))
         self.syncs.go_on(outlet)
         self._wait_if_blocked(outlet)  # progress that had waited may have taken its last credit
         if outlet.id in self.blocked and outlet.ready:

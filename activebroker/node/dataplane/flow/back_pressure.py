@@ -85,6 +85,10 @@ class FlowControl:
             for item in flow.waiting
         )
 
+    def release(self) -> None:
+        """No filter holds it any more."""
+        self.held.clear()
+
     def lift_credit(self) -> None:
         """Send all that waits: the supplier publishes nothing more."""
         self.congested = ()

@@ -183,6 +183,10 @@ class Outlet(Retention):
             known.interest = interest
             self.subscribers[subscriber] = known
 
+    def reached(self, subscriber: str) -> Offsets:
+        """How far events have been selected for a subscriber."""
+        return dict(self.offsets)
+
     def skip(self, subscriber: str, upto: Offsets) -> None:
         """Neither send a subscriber events up to these offsets, nor retain them for it."""
         self.progress.pop(subscriber, None)

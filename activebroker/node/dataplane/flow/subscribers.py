@@ -195,6 +195,11 @@ class OutFlow:
         if self.route is not None:
             self.route.is_valid, self.route = False, None
 
+    def offer(self, own: Tally) -> None:
+        """Count events for this flow alone."""
+        self._before.events -= own.events
+        self._before.bytes -= own.bytes
+
     @property
     def offered_events(self) -> int:
         return self.tally.events - self._before.events

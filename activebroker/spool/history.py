@@ -1,0 +1,97 @@
+"""Reads a lane's history for the subscribers that start in the past, and reports their progress."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from typing import Any
+
+from activebroker.core.errors import LogDamaged, flatten
+from activebroker.events import Batch
+from activebroker.matching import EVERYTHING, Interest
+from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
+from activebroker.node.inputs import HistoryRead, HistoryWanted, Unread
+from activebroker.protocol.history import Gap, ReportAnswer
+from activebroker.spool.lane import READ_BYTES, Lane
+
+REPORT_EVERY = 2.0  # seconds, while an answer is not complete
+
+
+class History:
+    """Of one outlet. The node's thread calls `inputs`, and the spool's thread the rest."""
+
+    def __init__(self, lane: Lane, wake: Callable[[], None]) -> None:
+        self._lane, self._wake = lane, wake
+        self._outlet, self._is_asked = 0, False
+        self._wanted: deque[HistoryWanted] = deque()
+        self._found: deque[HistoryRead] = deque()
+        self._news: deque[dict[str, tuple[ReportAnswer, int]]] = deque()
+        self._reports: dict[str, tuple[ReportAnswer, int]] = {}
+        self._asked: list[Future[Any]] = []
+        self._due = 0.0
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._is_asked or self._news or self._asked)
+
+    def inputs(self, outlet: SpoolOutlet) -> Iterator[HistoryRead]:
+        self._outlet = outlet.id
+        while self._found:
+            yield self._found.popleft()
+        if outlet.reads or outlet.reports or self._is_asked != bool(outlet.answering):
+            self._wanted += outlet.reads
+            self._news.append(outlet.reports)
+            outlet.reads, outlet.reports, self._is_asked = [], {}, bool(outlet.answering)
+            self._wake()
+
+    def read(self, sent: int) -> bool:
+        """Make one read, so that publishers have their turn; False if none is wanted. The outlet
+        has been `sent` more meanwhile, and a subscriber that left that out would never be live."""
+        if not self._wanted:
+            return False
+        wanted = self._wanted.popleft()
+        try:
+            self._found.append(self._read(wanted, max(sent, wanted.upto)))
+        except LogDamaged as error:
+            self._found.append(HistoryRead(self._outlet, wanted, error=flatten(error)))
+        self._wake()
+        return True
+
+    def report(self, now: float, ask: Callable[[ReportAnswer], Future[Any]]) -> float:
+        """Returns the seconds until that is due again. Raises what an earlier report has raised."""
+        while self._news:
+            self._reports |= self._news.popleft()
+        while self._asked and self._asked[0].done():
+            self._asked.pop(0).result()
+        is_due, wait = now >= self._due - 1e-6 and not self._asked, math.inf
+        for name, (report, first) in list(self._reports.items()):
+            if self._lane.record.cursor >= first if report.progress.is_complete else is_due:
+                del self._reports[name]
+                self._asked.append(ask(report))
+                self._due = now + REPORT_EVERY
+            elif not (report.progress.is_complete or self._asked):
+                wait = self._due - now
+        return wait
+
+    def _read(self, wanted: HistoryWanted, upto: int) -> HistoryRead:
+        log, position, first = self._lane.log, wanted.position, 0
+        if position is None:
+            first = log.position_of(wanted.time)
+            # Sequence numbers continue in all streams of a lane. Earlier ones are not its own.
+            had = wanted.had[1] if wanted.had[0] >= self._lane.record.first_stream else 0
+            position = max(first if first > log.first else 0, min(had, self._lane.next))
+        gap: Gap | None = None
+        if position < log.first:
+            position = log.first
+            _, left = self._batches(position, min(position + 1, self._lane.next), EVERYTHING)
+            gap = wanted.time, int(left[0].times[0]) if left else None
+        seqs, batches = self._batches(position, upto, wanted.where)
+        return HistoryRead(self._outlet, wanted, seqs, batches, first, gap)
+
+    def _batches(self, seq: int, upto: int, where: Interest) -> tuple[range, tuple[Batch, ...]]:
+        records = self._lane.log.read(seq, upto, READ_BYTES, where) if seq < upto else ()
+        batches = tuple(e.batch for e in records if not isinstance(e, Unread) and e.batch)
+        unread = sum(each.events for each in records if isinstance(each, Unread))
+        return range(seq, seq + unread + sum(map(len, batches))), batches
