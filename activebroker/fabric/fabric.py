@@ -441,6 +441,7 @@ def connect(
     limits: grants.Policy | str | PathLike[str] | None = None,
     http: Http | str | None = None,
     compression: bool | None = None,
+    heartbeat: float | None = None,
     spool: Spool | str | PathLike[str] | None = None,
 ) -> Fabric:
     """Join a running fabric.
@@ -463,6 +464,8 @@ def connect(
     By default, events are compressed between machines, unless the link proves fast enough without.
     `compression=True` compresses on all connections of this process, also within its machine (a
     tunnel looks like that); False does on none. Peers that have the default do likewise.
+    `heartbeat` is the seconds between the messages of an idle link, 1 by default and at least that
+    of its gateway. A longer one saves bytes, and delays the detection of a failure while idle.
 
     With `reconnect`, this process joins the fabric again when it has lost it (because its broker
     restarts, the network is cut, or the machine sleeps). Until then publishing and iterating wait.
@@ -485,6 +488,7 @@ def connect(
         zone=zone,
         limits=limits,
         compression=compression,
+        heartbeat=heartbeat,
         spool=spool,
     )
     return Fabric(host=host, lease=lease, reconnect=reconnect, http=http)

@@ -27,7 +27,7 @@ NAME_PLEASE = b""  # after `WHO_ARE_YOU`; the answer is `WHO_ARE_YOU` and the na
 QUESTION = (WHO_ARE_YOU, NAME_PLEASE)
 LOOK = 0.1  # seconds between looks at the lines without an answer
 LATE = 0.5  # seconds without an answer, after which a connection that the peer has dialled is used
-REPORTED = 3.0  # seconds without an answer, after which that is logged and it is asked again
+REPORTED = 5.0  # seconds without an answer, after which that is logged and it is asked again
 REMEDY = (
     "If a container, a NAT or a firewall is between, that process has to advertise an address that "
     "is reached from here: `activebroker broker --advertise`, or connect(..., advertise=...)."

@@ -24,6 +24,7 @@ from activebroker.cli.commands.broker_connectors import (
 )
 from activebroker.cli.support.config import options_in
 from activebroker.cli.support.log_lines import LogFormat, log_to_stderr
+from activebroker.cli.support.session import Heartbeat
 from activebroker.core.errors import Closed, DeadlineExceeded, InvalidOption, Unreachable
 from activebroker.core.limits import GARBAGE
 from activebroker.core.names import member_of, port_of
@@ -115,6 +116,7 @@ def broker(
             "unless the link proves fast enough without.",
         ),
     ] = None,
+    heartbeat: Heartbeat = None,
     replace: Annotated[
         bool,
         typer.Option(
@@ -290,6 +292,7 @@ def broker(
             data=data,
             advertise=advertise,
             compression=compression,
+            heartbeat=heartbeat,
             budget=budget,
             zone=zone,
             gateway=gateway,

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from activebroker.cli.support.session import Quiet
+from activebroker.cli.support.session import Heartbeat, Quiet
 from activebroker.cli.support.spool import SpoolOption, spool_of
 from activebroker.cli.support.urls import FromOptions, options_of
 from activebroker.core.errors import InvalidOption
@@ -106,6 +106,7 @@ def run(
     ] = None,
     quiet: Quiet = False,
     spool: SpoolOption = None,
+    heartbeat: Heartbeat = None,
 ) -> None:
     """Filter a file, a topic or standard input. This runs the filter's file.
 
@@ -124,6 +125,8 @@ def run(
         if not re.fullmatch(r"tcp://[^/]+/[^?].*", sink):
             raise InvalidOption("--spool sends to a channel: add --to tcp://HOST:PORT/CHANNEL.")
         data = data or Path(spooled.path, "run")
+    elif heartbeat is not None:
+        raise InvalidOption("--heartbeat is for the connection to a fabric: add --spool.")
     if final and (data is None or target is None):
         raise InvalidOption("--final ends the state that a filter keeps in --data: give both.")
     options = options_of(from_options, "--from-option") | ({"follow": True} if follow else {})
@@ -145,7 +148,9 @@ def run(
             sys.path[:0] = map(str, source_roots(roots or []))
             filter = None if target is None else start.load_target(target, roots or [], reporter)
             type = None if event_type is None else load_type(event_type)
-            job = Job(filter, where, type, urls, output, data, at is not None, final, spooled)
+            job = Job(
+                filter, where, type, urls, output, data, at is not None, final, spooled, heartbeat
+            )
             code = start.start(job, bad_records, stdout, reporter, interruption)
         except KeyboardInterrupt:
             code = interruption.code

@@ -14,6 +14,7 @@ from activebroker.cli.support.pipes import BROKEN_PIPE, LOST, counted, has_hung_
 from activebroker.cli.support.session import (
     Address,
     ChannelType,
+    Heartbeat,
     Key,
     Quiet,
     open_channel,
@@ -58,6 +59,7 @@ def sub(
     event_type: ChannelType = None,
     quiet: Quiet = False,
     key: Key = None,
+    heartbeat: Heartbeat = None,
 ) -> None:
     """Print a channel's events as JSON Lines, until Ctrl-C or the end of the channel."""
     if start is None and not follow:
@@ -66,7 +68,10 @@ def sub(
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     printer = _Printer(count, headers)
     try:
-        with suppress(KeyboardInterrupt), take_part("sub", address, key) as fabric:
+        with (
+            suppress(KeyboardInterrupt),
+            take_part("sub", address, key, heartbeat=heartbeat) as fabric,
+        ):
             opened = open_channel(fabric, channel, event_type)
             wanted = None if where is None else conditions.where_of(where, opened.type)
             shown = since.fields_of(since.names_in(fields), opened.type)

@@ -52,6 +52,7 @@ class Job:
     on_spark: bool
     final: bool = False  # no later run continues its input
     spool: Spool | None = None  # its sink is a channel then
+    heartbeat: float | None = None
 
     @property
     def filters(self) -> list[object]:

@@ -60,7 +60,7 @@ def start(
         sink_at(url)  # its options are checked before a record is waited for
         return run(None)
     address = ",".join(f"tcp://{host}" for host in url.host.split(","))
-    with take_part("run", address, None, spool=job.spool) as fabric:
+    with take_part("run", address, None, spool=job.spool, heartbeat=job.heartbeat) as fabric:
         code = run(ChannelOutput(url, fabric))
         interruption.raise_again()
         if not interruption.code:

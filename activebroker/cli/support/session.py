@@ -40,6 +40,13 @@ Key = Annotated[
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Report nothing but failures.")]
+Heartbeat = Annotated[
+    float | None,
+    typer.Option(
+        metavar="SECONDS",
+        help="Between the messages of an idle link; by default 1, or that of the gateway.",
+    ),
+]
 ChannelType = Annotated[
     str | None,
     typer.Option(
@@ -62,10 +69,11 @@ def take_part(
     key: str | None,
     limits: Path | None = None,
     spool: Spool | None = None,
+    heartbeat: float | None = None,
 ) -> Fabric:
     """Join a fabric as a program does: to exchange events with any other, also across restarts."""
     name = f"{command}-{secrets.token_hex(4)}"
-    return connect(address, key, name=name, limits=limits, spool=spool)
+    return connect(address, key, name=name, limits=limits, spool=spool, heartbeat=heartbeat)
 
 
 def open_channel(fabric: Fabric, name: str, event_type: str | None) -> Channel:

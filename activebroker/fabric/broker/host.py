@@ -24,6 +24,7 @@ from activebroker.fabric.broker.endpoints import (
 from activebroker.fabric.broker.fabric_key import find_key, first_of, signing_key
 from activebroker.fabric.broker.startup import (
     OnFailures,
+    check_heartbeat,
     check_name,
     check_zone,
     data_id,
@@ -186,6 +187,7 @@ class JoinedHost:
         zone: str = "",
         limits: Policy | str | PathLike[str] | None = None,
         compression: bool | None = None,
+        heartbeat: float | None = None,
         spool: Spool | str | PathLike[str] | None = None,
     ) -> None:
         self.spool = spool if isinstance(spool, Spool | None) else Spool(spool)
@@ -206,6 +208,7 @@ class JoinedHost:
             self.name = owned_by(token.member, self.name)
             check_text(self.name, "this process's name, with its member's", LONGEST_NODE_NAME)
         self._listen, self._advertise, self._compression = listen, advertise, compression
+        self._heartbeat = check_heartbeat(heartbeat)
         self._zone = check_zone(zone)
         self._limits = check_limits(limits)
         self.signing_key = signing_key(self.key)
@@ -224,6 +227,7 @@ class JoinedHost:
             self._listen,
             advertise=self._advertise,
             compression=self._compression,
+            heartbeat=self._heartbeat,
             is_broker=False,
             zone=self._zone,
             on_failures=on_failures,

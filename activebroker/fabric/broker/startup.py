@@ -320,9 +320,13 @@ def _claim(addresses: str, key: str, claim: Claim, waits: bool, fabric: str) -> 
     """Claim a name through the first broker that reaches the directory. One that answers may be cut
     off, or have been expelled. `waits`: for such a one to be back, if there is no other."""
     end = time.monotonic() + CONNECT_TIMEOUT
+    # Each question costs five round trips. But a claim that replaces cannot be taken back.
+    at_once = bool(addresses) and "," not in addresses and not claim.replace
     while True:
-        for address in answering(addresses, key):
+        for address in [addresses.strip()] if at_once else answering(addresses, key):
             hello = probe(address, key, CONNECT_TIMEOUT, claim)
+            if at_once:
+                check_advertised(address, hello, key, CONNECT_TIMEOUT)
             if (refusal := hello.error()) is not None:
                 error = refusal
             elif not fabric or (hello.data is not None and hello.data.fabric == fabric):
@@ -359,7 +363,7 @@ def answering(addresses: str, key: str) -> Iterator[str]:
         host_of(address)
     unfit: ActiveBrokerError | None = None  # why one that answers is of no use
     found = False
-    for patience in (KNOCKING, CONNECT_TIMEOUT / len(each)):
+    for patience in (KNOCKING, CONNECT_TIMEOUT / 2):
         for address in each:
             hello = None
             try:
