@@ -1,4 +1,4 @@
-"""docs/operate/deployment.md, done as it says in one shell, but for its ports."""
+"""Pages with commands, each done as it says in one shell, but for its ports."""
 
 import contextlib
 import os
@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "operate" / "deployment.md").read_text()
-STEPS = re.findall(r"```sh\n(.*?)```(?:\n\n```text\n(.*?)```)?", PAGE, re.DOTALL)
+STEP = re.compile(r"```sh\n(.*?)```(?:\n\n```text\n(.*?)```)?", re.DOTALL)
 NEXT = "--- next step ---"
 
 
@@ -22,7 +21,18 @@ NEXT = "--- next step ---"
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("uv") is None, reason="no uv on PATH")
 def test_from_nothing_to_a_restore_and_an_upgrade(tmp_path):
-    script = f"echo '{NEXT}'\n".join(commands for commands, _ in STEPS)
+    follow((ROOT / "docs" / "operate" / "deployment.md").read_text(), tmp_path)
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.timeout(600)
+def test_a_hub_a_site_and_a_device(tmp_path):
+    follow((ROOT / "docs" / "guide" / "devices.md").read_text().split("\n## ")[1], tmp_path)
+
+
+def follow(page, tmp_path):
+    steps = STEP.findall(page)
+    script = f"echo '{NEXT}'\n".join(commands for commands, _ in steps)
     with contextlib.ExitStack() as stack:
         for port in "7401", "7402", "7403":
             free = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -49,6 +59,6 @@ def test_from_nothing_to_a_restore_and_an_upgrade(tmp_path):
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
     assert code == 0, said.read_text()
-    for (_, printed), output in zip(STEPS, said.read_text().split(NEXT), strict=True):
+    for (_, printed), output in zip(steps, said.read_text().split(NEXT), strict=True):
         assert re.search(".*".join(map(re.escape, printed.splitlines())), output, re.DOTALL), output
     assert not any("Traceback" in each.read_text() for each in tmp_path.glob("*.out"))
