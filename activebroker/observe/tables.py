@@ -104,7 +104,7 @@ def _nodes(nodes: list[Node], registrars: list[str]) -> Table:
                 else "broker"
                 if node.broker
                 else "process",
-                _way(node),
+                _address(node),
                 _count(node.flows),
                 _count(node.stages),
                 _share(node.per_second),
@@ -115,7 +115,7 @@ def _nodes(nodes: list[Node], registrars: list[str]) -> Table:
     )
 
 
-def _way(node: Node) -> str:
+def _address(node: Node) -> str:
     through = ", ".join(sorted(set(node.through.values()) or {node.site} - {node.name}))
     return (node.address or "dials out only") + (through and f", through {through}")
 

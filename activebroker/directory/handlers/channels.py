@@ -31,7 +31,7 @@ from activebroker.directory.logs.required_logs import log_notices, logs_of
 from activebroker.directory.model.channels import Derived, Inlet, Root
 from activebroker.directory.model.lost_subscriptions import already_had
 from activebroker.directory.model.names import (
-    brokers,
+    central_brokers,
     channel_named,
     free_name,
     log_since,
@@ -132,7 +132,9 @@ class Channels:
         after that event, so its order is causal.
         """
         # Filters at "supplier" will run beside it: better not where the directory is.
-        node = min(brokers(self._members), key=self._context.is_vital, default=self._context.me)
+        node = min(
+            central_brokers(self._members), key=self._context.is_vital, default=self._context.me
+        )
         at = node if self._members[node].is_broker else CONSUMER
         name = free_name(self._graph, f"{channel.name}.sequencer")
         try:

@@ -13,7 +13,7 @@ from activebroker.protocol.parcel import Parcel
 from activebroker.protocol.specs import REGISTRAR, Member
 
 DETOUR_AFTER = 2.0  # seconds without a first frame from a peer
-CHANGE_AFTER = 2.0  # seconds of a quiet directory, before the zone's next gateway is tried
+CHANGE_AFTER = 3.0  # seconds without the directory, before the zone's next gateway is tried
 MOST_SEEN = 16_384
 
 Hop = tuple[str, str | None]  # a neighbour, and where to dial it
@@ -26,7 +26,7 @@ class NextHops:
         self.detours: dict[str, tuple[float, float]] = {}  # since when; the next direct attempt
         self._direct: dict[str, float] = {}  # when a detour has ended
         self._peers, self._me, self.hub = peers, peers.me, hub
-        self._served_at = 0.0
+        self._changed_at = 0.0
 
     def to(self, peer: str, address: str | None, is_letter: bool = False) -> Hop:
         """`address` is where this node may dial the peer. Its own letters look for the hub."""
@@ -90,10 +90,11 @@ class NextHops:
                 self.detours[peer] = since, now + max(now - since, DETOUR_AFTER)
                 yield peer, peers.members[peer].address
         if self.gateway is None or not peers.is_overdue(directory, now):
-            self._served_at = now
-        elif now - self._served_at > CHANGE_AFTER and (gateways := peers.entrances()):
+            return
+        waited = now - max(self._changed_at, peers.links[directory].heard_at)
+        if waited > CHANGE_AFTER and (gateways := peers.entrances()):
             later = [each for each in gateways if each.name > self.gateway.name]
-            before, self._served_at = self.gateway, now
+            before, self._changed_at = self.gateway, now
             self.gateway = min(later or gateways, key=lambda each: each.name)
             for peer in peers.links if self.gateway != before else ():
                 peers.greet_soon(peer)

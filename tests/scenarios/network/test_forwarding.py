@@ -63,6 +63,20 @@ def test_a_device_continues_through_another_broker(dies, routing):
     assert {name for pair in pairs for name in pair} <= {"pump", "oslo", "bergen"}
 
 
+def test_a_device_behind_a_distant_link_changes_its_gateway_in_time():
+    scene = Scene()
+    for gateway in "oslo", "bergen":
+        for pair in (gateway, "hub"), ("hub", gateway):
+            scene.net.network.route(*pair).delay = 0.4
+        add(scene, gateway, "n")
+    add(scene, "pump", "n", "oslo")
+    source, sink = scene.supplier("pump", "A"), scene.subscribe("west", "x")
+    scene.net.kill("oslo")
+    source.publish(0)
+    scene.net.run_for(FOUND_LOST)
+    assert sink.traces == ["0"] and "pump" in scene.directory.members
+
+
 @pytest.mark.parametrize(
     "faults", [{"bandwidth": 8000}, {"loss": 0.1, "reordering": 0.1, "duplication": 0.1}]
 )
