@@ -18,6 +18,7 @@ import pytest
 from brokers_for_tests import PATIENCE, Plain, until
 
 import activebroker as ab
+from activebroker.windows import Aggregate, Sum, Tumbling
 
 pytestmark = pytest.mark.slow
 
@@ -87,6 +88,9 @@ class Device:
         with self._process:
             self._process.kill()
 
+    def close(self) -> None:
+        self._process.communicate(timeout=PATIENCE)
+
     def restart(self) -> None:
         self.kill()
         self.start()
@@ -110,7 +114,7 @@ class Site:
         self.hub.start_first_again()
 
     def lose(self, device: Device) -> None:
-        name = device("fabric.name")
+        name = device("fabric._membership.node")
         device.kill()
         until(
             lambda: name not in [each["name"] for each in self.fabric.status()["members"]],
@@ -185,7 +189,7 @@ def test_every_kind_of_filter_survives_kills_of_both_sides(site: Site) -> None:
     chained, below = site.logged(Sums, "chained", twice), site.logged(Sums, "below", even, at="hub")
     erratic, large = site.logged(Erratic, "erratic"), site.logged(Large, "large")
     failing = site.logged(lambda r: 1 // (r.n % 100) > 0, "failing")
-    window = ab.Aggregate(ab.Tumbling(70), time="n", partial=True, total=ab.Sum("n"))
+    window = Aggregate(Tumbling(70), time="n", partial=True, total=Sum("n"))
     windows = site.logged(window, "windows", at="hub")
     live = site.readings.derive(Sums).subscribe()
     device = Device(site, "a", "b")
@@ -288,6 +292,28 @@ def test_a_full_disk_holds_output_and_acknowledgements_back(site: Site) -> None:
     assert stored(channel) == sums(30)
 
 
+class Sleepy(Sums):
+    idle_after = 0.05
+
+    def on_idle(self) -> None:
+        print("idle", file=sys.stderr)
+
+
+def test_an_idle_device_writes_nothing_and_closes_quietly(
+    site: Site, capfd: pytest.CaptureFixture[str]
+) -> None:
+    channel, device = site.logged(Sleepy, "sums"), Device(site, "a")
+    device.send(10)
+    before = device("writes")
+    for _ in range(20):
+        until(lambda: "idle" in capfd.readouterr().err, "the hook runs")
+    assert device("writes") <= before + 1  # which drops the acknowledged output
+    device("publish(20)")
+    device.close()
+    assert not capfd.readouterr().err.replace("idle", "").strip()
+    assert stored(channel) == sums(20)
+
+
 class Picky(Sums):
     def restore(self, state: Any) -> None:
         if os.environ.get("BROKEN"):
@@ -316,7 +342,11 @@ class Tallies(Sums):
 def test_tables_numbered_batches_and_shared_objects(site: Site) -> None:
     rows = site.fabric.channel("rows", Reading)
     table = rows.table(key="n")
-    rows.publish_once([Reading(3), Reading(13)], supplier="loader", number=0)
+    site.logged(Sums, "kept", at="hub")  # a numbered batch needs one
+    with rows.supplier() as loader:
+        loader.publish(Reading(3))
+        loader.publish(Reading(13))
+        loader.flush(acknowledged=True)
     known, summed = site.logged(lambda r: r.n in table, "known"), site.logged(Sums, "sums")
     shared = site.logged(Tallies, "shared")
     device = Device(site, "a")

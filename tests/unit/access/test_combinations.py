@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 import pytest
-from members_for_tests import ANYWHERE, Setting
+from members_for_tests import ANYWHERE, KEY, Setting
 
 import activebroker as ab
 from activebroker.core.combinations import REFUSALS, combine, conflicts, objection
@@ -101,7 +101,7 @@ class Scene:
     def move_with_device(self, code, at, to):
         served = self.served
         derived = served.owner.channel("hits", Hit).derive(code, at=at)
-        device = ab.connect(served.address, key=served.owner.key, spool=self.get("tmp_path"))
+        device = ab.connect(served.address, KEY, spool=self.get("tmp_path"))
         supplier = (
             self.stack.enter_context(device).channel("hits", Hit).supplier(keep=True, name="a")
         )
