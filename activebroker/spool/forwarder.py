@@ -22,6 +22,7 @@ from activebroker.io.driver.partition import Demand, Partition
 from activebroker.matching import EVERYTHING
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
+from activebroker.node.dataplane.throttle import LEAST_BATCH
 from activebroker.node.inputs import Input
 from activebroker.protocol.devices import ReportSpool
 from activebroker.protocol.messages import CallBody
@@ -80,6 +81,8 @@ class Feed(Partition):
         return ALL
 
     def see(self, outlet: Outlet, connected: bool = False) -> None:
+        if not self.seen:  # its link may be slow
+            outlet.room = min(outlet.room, LEAST_BATCH)
         if outlet.subscribers.version != self._version and not outlet.ended:
             subscribers = list(outlet.subscribers.values())
             self.is_logged = any(each.stores for each in subscribers)

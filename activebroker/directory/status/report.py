@@ -9,7 +9,6 @@ from typing import Any
 from msgspec import UNSET, structs
 
 from activebroker.core.names import member_of
-from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Change, in_groups
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.logs.histories import answers_to
@@ -21,6 +20,7 @@ from activebroker.directory.model.roles import Partitioned, Sequencer, Sink
 from activebroker.directory.model.tree_shapes import Branch
 from activebroker.directory.status.devices import device_rows
 from activebroker.directory.status.move_stories import Stories
+from activebroker.directory.status.polls import poll
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.members import ADMIN, ROLES, Invited
 from activebroker.protocol.orders import ReportNode
@@ -103,7 +103,7 @@ def report(
         return keep
 
     for name in names:
-        context.call(name, ReportNode(), REPORT_TIMEOUT, answered(name))
+        poll(context, name, ReportNode(), answered(name))
 
 
 def view_of(context: Context, invited: Invited) -> Status:
