@@ -128,8 +128,8 @@ REFUSALS = (
     Refusal(
         (F.MOVE_TO_SUPPLIER, F.OFFLOAD_ALL),
         (F.RELAY,),
-        "a supplier cannot take back what it has handed to a relay",
-        "Move the filter to the relay's broker, or offload named `consumers=`",
+        "the supplier has handed its consumers to that relay",
+        'Undo the offload first, with `offload(to="supplier")`',
         Cause.RELAYED,
     ),
     Refusal(

@@ -353,7 +353,7 @@ class Directory:
         for root in self._wiring.pushdown.bursts.ended():
             narrow, obstacle = self._wiring.pushdown.feed_relays(root), self._whole(root)
             self._queue.submit(narrow, lambda result, error: None, obstacle, math.inf, root.name)
-        if self._trees.rested():
+        if self._trees.tick():
             self._grow_trees()
         if self.routing.coming or self.context.excused or self._resumption.is_early:
             self._queue.go_on()

@@ -92,6 +92,8 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
         broker serves all consumers, and also those that come later. If a relay of an earlier
         offload serves the subscriptions in these processes, that relay feeds the broker.
 
+        `to="supplier"` undoes all offloads and `distribute`. The relays of a routing policy return.
+
         Raises UnknownPlace (also for processes that are not served from one place), MoveFailed.
         """
         if isinstance(consumers, str):

@@ -78,6 +78,7 @@ from activebroker.node.links.forwarding import Forwarding
 from activebroker.node.links.peers import Peers
 from activebroker.node.links.reminders import Reminders
 from activebroker.node.moves import Moves
+from activebroker.node.multicast.carrier import Carrier
 from activebroker.node.orders import Orders
 from activebroker.node.requests import make_request, serve_call
 from activebroker.node.routers import Routers
@@ -108,7 +109,7 @@ from activebroker.protocol.messages import (
     ToDirectory,
 )
 from activebroker.protocol.parcel import MARK
-from activebroker.protocol.routing import ToRouter
+from activebroker.protocol.routing import Multicast, ToRouter
 from activebroker.protocol.sharing import FromHome
 from activebroker.protocol.specs import UNPLACED, Member
 from activebroker.protocol.tables import TablesPinned
@@ -153,7 +154,8 @@ class Node(Components):
         self.plane = Plane(context)
         self.throttle = Throttle(self.plane, self.peers.links)
         self.reminders = Reminders(self.plane, self.peers) if me.heartbeat > HEARTBEAT else None
-        self.outlets = Outlets(self.plane)
+        self.carrier = Carrier(context, self.peers, self._hub)
+        self.outlets = Outlets(self.plane, self.carrier)
         self.inlets = Inlets(self.plane, self.outlets.streams)
         self.stages = Stages(self.plane, self.outlets, self.inlets)
         self.moves = Moves(context, self.plane, self.outlets, self.stages)
@@ -263,6 +265,9 @@ class Node(Components):
         if self.throttle.spools:
             self.throttle.adjust()
             self._settle()
+        while self.carrier.arrived:
+            self._frame_arrived(*self.carrier.arrived.popleft())
+            self._settle()
         if self.guard.holds_back:
             self.plane.catch_up()
             self.guard.release(self._settle)
@@ -338,6 +343,9 @@ class Node(Components):
                     self.directory.answered(body, source)
             case _ if isinstance(body, Announcement):
                 take_announcement(self, source, body)
+            case Multicast():
+                for events in self.carrier.receive(source, body, buffers):
+                    self.inlets.receive(source, *events)
             case ToRouter():
                 self.routers.receive(source, body)
             case FailuresReported():
@@ -451,6 +459,7 @@ class Node(Components):
             self._lose(peer)
             self._settle()  # first handle the loss of one peer, then that of the next
         self.detector.knock()
+        self.carrier.tick()
         if self.reminders is not None:
             self.reminders.tick()
         self.forwarding.tick(self.context.directory, self.context.now)

@@ -15,6 +15,7 @@ from activebroker.filters import Failure
 from activebroker.node.backlogs import Backlogs
 from activebroker.node.connectors import Connectors
 from activebroker.node.counters import counters
+from activebroker.node.dataplane.flow.reclaim import reclaim
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.key_grants import KeyGrants
 from activebroker.node.dataplane.outlets import Outlets
@@ -69,6 +70,7 @@ from activebroker.protocol.orders import (
     OpenOutlet,
     Order,
     PruneSpool,
+    ReclaimSubscribers,
     RelayNotice,
     ReleaseInlet,
     ReportLog,
@@ -197,6 +199,7 @@ class Orders:
                     told = [*result.failures, *result.late_samples]
                     self._report(stage, told, len(result.failures) + result.late)
                     stage.done(result, cpu_seconds, seconds)
+                    self._stages.runs.done(answer.stage, result, seconds)
             case StateRestored(stage_id):
                 self._stages.holds.restored(stage_id)
             case StateSnapshotted(stage_id, state, blocks, divisible, cpu_seconds):
@@ -243,6 +246,10 @@ class Orders:
                 self._outlets.finish_flow(outlet, flow, after)
             case ForgetSubscriber(outlet, subscriber):
                 self._outlets.forget_subscriber(outlet, subscriber)
+            case ReclaimSubscribers(outlet, relay, specs):
+                if outlet in self._plane.outlets:
+                    reclaim(self._plane.outlets[outlet], relay, specs)
+                    self._plane.touch(outlet)
             case RelayNotice(outlet, subscriber, began):
                 if outlet in self._plane.outlets:
                     self._plane.outlets[outlet].note_relayed(subscriber, began)

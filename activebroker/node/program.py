@@ -33,6 +33,7 @@ from activebroker.protocol.requests import (
     Derive,
     Distribute,
     Move,
+    Offload,
     OpenChannel,
     OpenSupplier,
     Reconfigure,
@@ -169,6 +170,8 @@ class Program(Generic[S, P]):
                 self._offers.pop((channel, supplier), None)
                 if body.offer:
                     self._offers[channel, supplier] = body.offer
+            case Offload(channel, supplier, "supplier"):
+                self._trees.pop((channel, supplier), None)
             case Distribute(channel, supplier):
                 self._trees[channel, supplier] = replace(body, again=True)
             case CloseChannel(name):

@@ -355,6 +355,6 @@ def compression_context(body: Body) -> str:
         return str(
             (body.supplier, body.upto[0], body.stream.outlet if body.stream else body.to[:1])
         )
-    if isinstance(body, Multicast):  # its rows are those of its first copy
+    if isinstance(body, Multicast) and body.copies:  # its rows are those of its first copy
         return f"{body.origin[0]!r} {compression_context(body.copies[0].head)}"
     return body.context if isinstance(body, Fragment) else ""

@@ -72,6 +72,14 @@ class RelayNotice(Request, frozen=True):
     began: Offsets
 
 
+class ReclaimSubscribers(Request, frozen=True):
+    """A relay has ended: its subscribers are about to resume at the supplier, by these flows."""
+
+    outlet: int
+    relay: str
+    flows: tuple[FlowSpec, ...]
+
+
 class ForgetSubscriber(Request, frozen=True):
     """A subscriber is gone for good: retain nothing for it at an outlet that no longer serves
     it."""
@@ -400,6 +408,7 @@ Order = (
     | LocateInLog
     | LogNotice
     | RelayNotice
+    | ReclaimSubscribers
     | FilterNotice
     | ClosingNotice
     | AwaitLogEnd

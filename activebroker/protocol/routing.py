@@ -62,15 +62,16 @@ class Copy(msgspec.Struct, frozen=True, array_like=True):
 
     target: str
     incarnation: int
-    seq: Count
+    seq: Count  # 0: the target is the receiver, and the `Multicast` has the frame's place
     path: Path  # after the receiver
     head: Events
     excerpts: Excerpts  # its rows; on the last hop, the buffers have these instead
 
 
 class Multicast(Message, frozen=True):
-    """Frames that brokers pass on. Its buffers have the rows of the first that are not cached."""
+    """Frames that brokers pass on. Its buffers have the rows of the first that are not cached.
+    Without any frame, it empties the cache."""
 
     origin: tuple[str, int]  # a process and its incarnation
     number: Count  # under which these rows are cached; 0: none are
-    copies: Annotated[list[Copy], msgspec.Meta(min_length=1, max_length=MAX_COPIES)]
+    copies: Annotated[list[Copy], msgspec.Meta(max_length=MAX_COPIES)]

@@ -77,6 +77,7 @@ class Flow:
             aligns=isinstance(made := self.inlet.makes, Derived) and bool(made.envelope.alignment),
             cuts=isinstance(made, Derived) and _cuts(made),
             partitions=isinstance(made, Partitioner),
+            root=self.channel.root.name,
         )
 
 

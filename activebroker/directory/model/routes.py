@@ -17,6 +17,8 @@ class Routes:
     homes: dict[str, str]
     clients: dict[str, tuple[bool, bool]] = field(default_factory=dict)  # as sent to the brokers
     reported: dict[str, tuple[Route, ...]] = field(default_factory=dict)  # by broker
+    # By node that sends a derived channel, or the input of filters, to several others: as told.
+    fans: dict[str, dict[str, Path]] = field(default_factory=dict)
     _paths: dict[str, dict[str, Path]] = field(default_factory=dict)  # by first and last broker
 
     def report(self, broker: str, routes: tuple[Route, ...]) -> None:
@@ -27,6 +29,7 @@ class Routes:
 
     def forget(self, node: str) -> None:
         self.clients.pop(node, None)
+        self.fans.pop(node, None)
         if node in self.reported:
             self.report(node, ())
 

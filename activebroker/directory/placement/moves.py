@@ -10,6 +10,7 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     Cause,
     InvalidFilter,
+    InvalidOption,
     MoveInterrupted,
     MovePending,
     MoveRefused,
@@ -41,6 +42,7 @@ from activebroker.directory.placement.rescaling import rescaled
 from activebroker.directory.placement.state_precopy import copy_ahead
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.teardown import Teardown
+from activebroker.directory.relays.removal import RelayRemoval
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Move, Offload
 from activebroker.protocol.specs import SINK, of_suppliers
@@ -69,6 +71,7 @@ class Moves:
         self._queue = queue
         self._checkpoints = checkpoints
         self._teardown = teardown
+        self.relays = RelayRemoval(context, wiring, teardown)
 
     def before_its_turn(self, body: Move, then: Callable[[], None], done: Done) -> None:
         """Copy a large state ahead before a move is queued, since other changes wait for a move.
@@ -292,6 +295,11 @@ class Moves:
         """Hand a supplier's fan-out, or a part of it, to a relay. Raises as `move` does."""
         channel = channel_named(self._graph, body.channel)
         own = supplier_named(channel, body.supplier)
+        if body.to == SUPPLIER:
+            if body.consumers is not None:
+                raise InvalidOption("A supplier takes all consumers back: leave out consumers=.")
+            yield from self.relays.reclaim(channel.root, own)
+            return
         (node, *_), _ = place_named(self._members, channel, body.to, own.node)
         source = self._source(channel, own, body.consumers)
         if node != source.node:

@@ -165,7 +165,7 @@ class Restart:
             if made.shared is not None:
                 made.shared.remove(outlets)
         inlets = made.wanting
-        received = yield from self._release(made, inlets, outlets)
+        received = yield from self.release(made, inlets, outlets)
         if isinstance(made, Derived):
             made.recovery.delivered = reduce(later, received.values(), made.recovery.delivered)
             yield from set_horizon(self._context, made)
@@ -195,7 +195,7 @@ class Restart:
             self._serve(made, stage, feeds)  # the node is lost by now, and recovery begins again
         return stage.node
 
-    def _release(
+    def release(
         self, made: Made, inlets: list[Inlet], outlets: tuple[int, ...]
     ) -> Change[dict[int, Offsets]]:
         """Detach the subscribers from the old outlets. Returns, by inlet, how far each has got.

@@ -131,7 +131,7 @@ class Teardown:
             dead_letters.closed(self._context, channel)
             self._context.recorder.forget(channel)
             for relay in self._graph.relays_of(channel):
-                self._remove_relay(relay)
+                self.remove_relay(relay)
             for outlet in list(channel.outlets.values()):
                 self._graph.remove_outlet(channel, outlet.id)
             if isinstance(channel, Derived):
@@ -214,10 +214,10 @@ class Teardown:
                 if relay.stopped:  # its node has told everybody the reason
                     for stage in relay.stages.values():
                         self._context.ask(stage.node, Undeploy(stage.id))
-                self._remove_relay(relay)
+                self.remove_relay(relay)
                 self._queue.go_on()
 
-    def _remove_relay(self, relay: Relay) -> None:
+    def remove_relay(self, relay: Relay) -> None:
         self._scheduler.forget(relay)
         self._graph.remove_relay(relay)
         self._checkpoints.forget(relay.name)
@@ -389,11 +389,11 @@ class Teardown:
         if relay.name not in self._graph.relays:
             return  # its channel was closed meanwhile
         self._checkpoints.forget(relay.name)
-        self._fold(relay)
+        self.fold(relay)
         if relay.stopped:
             yield from self._end_served(relay)
             yield from self._drop_fallen(relay)
-            self._remove_relay(relay)
+            self.remove_relay(relay)
             self._queue.go_on()
         elif why := (yield from self._scheduler.recover(relay)):
             log.warning("supplier %r ends with its relay %r: %s", relay.supplier, relay.name, why)
@@ -402,11 +402,11 @@ class Teardown:
                 yield from self._end_served(relay)  # those below it have seen no flow break
             yield from self._drop_fallen(relay)
             yield from self.remove_supplier(relay.parent, relay.supplier)
-            self._remove_relay(relay)
+            self.remove_relay(relay)
             yield from self._wiring.tidy(self._wiring.close_flows(relay.parent, [], relay.name))
             self._queue.go_on()
 
-    def _fold(self, relay: Relay) -> None:
+    def fold(self, relay: Relay) -> None:
         """Let a lost relay take over the subscriptions of all relays below it.
 
         It may not have sent a subscription all that came before the subscription was handed over.
@@ -415,7 +415,7 @@ class Teardown:
         for each in self._graph.relays_of(relay.parent, relay.supplier):
             if relay in each.lineage[:-1]:
                 self._graph.fold(relay, each)
-                self._remove_relay(each)
+                self.remove_relay(each)
                 if (moving := self._queue.move_of(each.name)) is not None:
                     self._queue.give_up(moving, "the relay above it was lost")
 

@@ -4,6 +4,8 @@ served by relays along the paths that the brokers' routers find.
 A subscription begins at the last relay that there is on its path, and is handed down from there,
 one new relay at a time (`trees.py`). So routing has no way of its own to move events, and a path
 that is late, or wrong, costs no event.
+
+The flows into and out of filters take the same paths without relays (`node/multicast/`).
 """
 
 from __future__ import annotations
@@ -20,15 +22,16 @@ from activebroker.core.errors import (
     UnknownPlace,
     Unreachable,
 )
+from activebroker.core.names import member_of
 from activebroker.core.timeouts import ROUTE_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.model.channels import Root
+from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.names import broker_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.routes import Routes, rest_of
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.requests import Subscribe
-from activebroker.protocol.routing import ClientsChanged, RoutesChanged
+from activebroker.protocol.routing import ClientsChanged, PathsChanged, RoutesChanged
 from activebroker.protocol.specs import DIRECT, Member
 from activebroker.protocol.status import ClientStatus
 from activebroker.routing.policies import AUTO, Audience, choose
@@ -55,6 +58,7 @@ class Routing:
         self._roots: dict[str, Root] = {}
         self.coming: dict[int, tuple[Subscribe, float]] = {}  # by inlet: waits until when
         self._stirred: dict[str, None] = {}
+        self._untold: dict[str, None] = {}  # channels whose `fans` may have changed
         # Channels whose subscriptions may still come back after a restart. Their trees wait, since
         # only a supplier itself can resend to these.
         self.resuming: set[str] = set()
@@ -122,7 +126,7 @@ class Routing:
         if self._members[broker].is_broker:
             self._routes(body.policy, body.channel).report(broker, body.routes)
             self._drop_unused(body.policy, body.channel)
-            self._stirred[body.channel] = None
+            self._stirred[body.channel] = self._untold[body.channel] = None
 
     def expect(self, body: Subscribe, done: Done) -> Done:
         """Let the routers look for the paths of a subscription that waits for its turn. Returns
@@ -155,7 +159,15 @@ class Routing:
         if channel is None and self._roots:
             self._attach()
         for name in list(self._roots) if channel is None else self._roots.keys() & {channel}:
+            self._untold[name] = None
             self._tell_brokers(self._roots[name])
+
+    def tell_paths(self) -> None:
+        """Once for all changes of a tick, since it looks at every flow of a channel."""
+        untold, self._untold = self._untold, {}
+        for root in filter(None, map(self._roots.get, untold)):
+            if self._tell_fans(root):
+                self._tell_brokers(root)
 
     def lost(self, node: str) -> None:
         """A process is no member any more."""
@@ -195,6 +207,24 @@ class Routing:
     def _routes(self, policy: str, channel: str) -> Routes:
         return self.routes.setdefault((policy, channel), Routes(self.homes))
 
+    def _tell_fans(self, root: Root) -> bool:
+        """Returns whether any has changed."""
+        routes = self._routes(root.routing, root.name)
+        fans: dict[str, dict[str, tuple[str, ...]]] = {}
+        for channel in () if root.closed else self._graph.subtree(root):
+            if channel.root is not root or (isinstance(channel, Derived) and channel.hidden):
+                continue
+            for flow in (each for inlet in channel.inlets for each in self._graph.into(inlet)):
+                if flow.crosses and (channel is not root or isinstance(flow.inlet.makes, Derived)):
+                    source, target = flow.outlet.node, flow.inlet.node
+                    fans.setdefault(source, {})[target] = routes.path(source, target) or ()
+        before = routes.fans
+        routes.fans = {n: fan for n, fan in fans.items() if len(fan) > 1 and not member_of(n)}
+        for node in {**before, **routes.fans}:
+            if node in self._members and (fan := routes.fans.get(node, {})) != before.get(node):
+                self._context.tell(node, PathsChanged(root.name, fan))
+        return before != routes.fans
+
     def _tell_brokers(self, root: Root) -> None:
         """Tell them what has changed about their clients."""
         routes = self._routes(root.routing, root.name)
@@ -204,6 +234,7 @@ class Routing:
                 self._context.tell(broker, ClientsChanged(root.routing, root.name, *now))
         self._stirred[root.name] = None
         if root.closed:
+            self._tell_fans(root)
             del self._roots[root.name]
             self._drop_unused(root.routing, root.name)
 
@@ -243,8 +274,11 @@ class Routing:
         """By broker: whether it has suppliers, and subscribers."""
         nodes = _subscribing(root)
         nodes += [each.node for each, _ in self.coming.values() if each.channel == root.name]
+        fans = self._routes(root.routing, root.name).fans
+        nodes += [target for fan in fans.values() for target in fan]
         subscribing = {self.homes.get(each): None for each in nodes}
         supplying = {self.homes.get(each.node): None for each in root.outlets.values()}
+        supplying |= {self.homes.get(source): None for source in fans}
         brokers = filter(None, {**supplying, **subscribing})
         return {each: (each in supplying, each in subscribing) for each in brokers}
 

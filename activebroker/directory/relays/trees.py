@@ -40,6 +40,7 @@ class Trees:
         self._trees: dict[int, tuple[Root, Outlet]] = {}  # by supplier's outlet
         self._growing: set[int] = set()  # those with a change in the queue
         self._rests: dict[str, float] = {}  # by broker: until when
+        self._removals: list[tuple[Root, Change[None]]] = []
 
     def distribute(self, body: Distribute) -> Change[None]:
         """Give a supplier a tree, or other bounds for the one that it has.
@@ -62,6 +63,8 @@ class Trees:
         """After a change: the changes that let trees grow, each with its channel."""
         self._trees = {id: each for id, each in self._trees.items() if id in each[0].outlets}
         routed = [(root, own) for root in self._routing.stirred() for own in root.outlets.values()]
+        due, self._removals = self._removals, []
+        yield from due
         for root, own in (*self._trees.values(), *routed):
             waits = own.id in self._growing or root.name in self._routing.resuming
             if not waits and self._lacks(root, own):
@@ -79,13 +82,15 @@ class Trees:
                 return True
         return False
 
-    def rested(self) -> bool:
-        """Whether a broker may be asked again, since the last call."""
+    def tick(self) -> bool:
+        """Whether a `review` is due: a broker may be asked again, or a relay has long been idle."""
+        self._routing.tell_paths()
+        self._removals += self._moves.relays.idle()
         before, now = len(self._rests), self._context.now
         self._rests = {broker: until for broker, until in self._rests.items() if now < until}
         if len(self._rests) < before:
             self._routing.changed(None)
-        return len(self._rests) < before
+        return len(self._rests) < before or bool(self._removals)
 
     def grow(self, root: Root, own: Outlet) -> Change[None]:
         """Give a supplier's tree the relays that it lacks. Raises as `Moves.hand_over` does."""
@@ -111,7 +116,7 @@ class Trees:
         if own.id not in root.outlets:
             return None
         if own.tree is None:
-            return self._routing.lacks(root, own, self._rests)
+            return None if root.routes is None else self._routing.lacks(root, own, self._rests)
         spare = self._spare(root, own, own.tree)
         found = self._too_full(root, own, own.tree, len(spare)) if spare else None
         return found and Growth(found[0], spare[0], found[1])

@@ -28,6 +28,7 @@ class Findings(Struct, frozen=True, array_like=True, gc=False):
     first_line: int
     conditions: tuple[int, ...]  # the lines that have made the predicate
     obstacles: tuple[Obstacle, ...]
+    digest: str = ""  # of a pure filter; equal ones of one author share their runs
 
 
 def findings_of(found: Extraction) -> Findings | None:

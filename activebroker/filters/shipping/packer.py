@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -27,6 +28,7 @@ from activebroker.filters.declarations import (
     is_stateless,
     parameters,
 )
+from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.key_selector import check_keyed
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.needs import needs_of
@@ -181,7 +183,20 @@ def pack(
         body=body,
     )
     if not spec.lineage.partitioned:
+        if unsigned.findings and _is_pure(spec, unsigned):
+            with suppress(Exception):  # then it runs by itself
+                same = identity((*spec.code, input_type.cls, output.cls, special))
+                findings = msgspec.structs.replace(unsigned.findings, digest=same)
+                return signed(unsigned, key, findings=findings)
         return signed(unsigned, key)
     check_partitioned(spec.cls, spec.operator, unsigned)
     # Its stages exchange parcels, so none of them can do without its code.
     return signed(unsigned, key, exact=False, in_step=False, outputs=None)
+
+
+def _is_pure(spec: FilterSpec, envelope: Envelope) -> bool:
+    """Whether a filter has to run, and its output depends on nothing but each event."""
+    has_hooks = spec.cls.on_start is not FIFOFilter.on_start or envelope.intercepts
+    needs_more = envelope.tables or envelope.calls or envelope.batches or envelope.tracking
+    is_stateless = envelope.outputs is not None and envelope.in_step and not envelope.stateful
+    return is_stateless and not (envelope.exact or has_hooks or needs_more or envelope.idle_after)

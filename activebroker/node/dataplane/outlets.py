@@ -437,6 +437,7 @@ class Outlets:
         new, shipments = _shipment(outlet, item, kind), self._leaving.setdefault(spec.target, [])
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
         if not (shipments and shipments[-1].takes(new.batch, outlet.id)):
+            new.root = spec.root
             shipments.append(new)
         shipments[-1].original |= new.original
         shipments[-1].parts.append((item, (spec.id, spec.inlet)))
@@ -450,6 +451,7 @@ class Outlets:
             events = new.head(whole, new.to, tuple(new.shares))
             self._plane.under_way.append(SharedArrival(events, whole))
         else:
+            new.root = flow.spec.root if (flow := draft.members[0].flow) else ""
             self._leaving.setdefault(draft.target, []).append(new)
 
     def _acknowledged(self, body: Acknowledged) -> None:

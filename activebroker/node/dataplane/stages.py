@@ -21,6 +21,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
+from activebroker.node.dataplane.shared_runs import SharedRuns
 from activebroker.node.dataplane.spooled_stages import SpooledStages
 from activebroker.node.dataplane.stage.activity import (
     Task,
@@ -63,6 +64,7 @@ class Stages:
         self.holds = BlockHolds(plane)
         self.spooled = SpooledStages(plane, self.holds, self.checkpoint_stored)
         self.readers = TableReaders(plane)
+        self.runs = SharedRuns(plane)
         self._ends: dict[int, list[Callable[[str], None]]] = {}  # by stage: who waits for its end
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
@@ -92,6 +94,7 @@ class Stages:
             else Stage(spec, inlet, outlet)
         )
         self._plane.stages.add(stage)
+        self.runs.add(stage)
         if len(stages := self._plane.stages) == folds.MIN_STAGES:
             stages.recent.update(
                 (n, self._context.now) for n, e in stages.built.items() if e.may_fold
@@ -116,6 +119,7 @@ class Stages:
         shared = stage.replica is not None
         if not stage.changed(state, error):
             return
+        self.runs.add(stage)
         self.holds.taken(stage)
         self._set_idle_timer(stage)
         if stage.replica is not None and not shared:
@@ -173,6 +177,7 @@ class Stages:
         self.holds.forget(id)
         self.holds.restored(id)
         self.readers.forget(stage)
+        self.runs.remove(id)
         if stage.changer.is_under_way:
             self._plane.facts.append(FilterChanged(id, False))
         # A filter that was stopped continues elsewhere if this node is lost before the directory
@@ -334,6 +339,8 @@ class Stages:
                 self._context.effects.append(SetTimer(("batch", stage.spec.id), after))
         if stage.tables.refs:
             self.readers.ask(stage)
+        if self.runs.groups:
+            stage.next_events = self.runs.next_events(stage)
         if (work := stage.pump(beside)) is not None:
             self._ask_driver(work)
             stage.validate()
@@ -445,6 +452,8 @@ class Stages:
             stage = self._plane.stages[work.stage]
             pins = stage.tables.current if stage.replay.in_hand is None else stage.tables.newest
             work = replace(work, items=tuple(items), pins=pins, floor=stage.tables.floor)
+            if self.runs.groups and self.runs.takes(work):
+                return
         self._context.effects.append(work)
 
     def _sweep(self, outlet: Outlet) -> None:

@@ -45,6 +45,15 @@ PROBE_EVERY = 2.5  # seconds, while a peer with a longer heartbeat is overdue
 ASK_EVERY = 0.5  # seconds without any of the frames that were asked for
 BUNDLE_FROM = 4  # messages
 MOST_EARLY = 4096  # frames held before their turn; later ones are asked for again
+SHORT_BACKLOG = 16 << 10  # bytes
+
+
+class StandIn(list[object]):
+    """The buffers of a message from which the peer restores the `original`."""
+
+    def __init__(self, buffers: Buffers, original: tuple[Body, Buffers]) -> None:
+        super().__init__(buffers)
+        self.original = original
 
 
 @dataclass(slots=True)
@@ -117,10 +126,10 @@ class Link:
         if self.metered and isinstance(body, Events):
             self.sent_bytes += sum(map(len, buffers))
 
-    def is_clear(self, now: float) -> bool:
-        """Whether all messages so far have their numbers."""
+    def clear(self, now: float) -> bool:
+        """Number all messages so far, unless too many wait. Returns whether none is left."""
         self.seal()
-        self.release(now)
+        self.release(now, self.pacer is not None and self.pacer.backlog <= SHORT_BACKLOG)
         return self.pacer is None or not self.pacer.waiting
 
     def next_number(self) -> int:
@@ -139,9 +148,9 @@ class Link:
         detoured, self.detoured, self.missed_since = self.detoured, {}, math.inf
         self.outgoing += [(head, parts) for n, head, parts, _ in self._unacked if n in detoured]
 
-    def release(self, now: float) -> None:
+    def release(self, now: float, whole: bool = False) -> None:
         """Number what waits in the pacer, as far as its window allows."""
-        while (pacer := self.pacer) is not None and pacer.may_send:
+        while (pacer := self.pacer) is not None and (pacer.waiting if whole else pacer.may_send):
             self._sent += 1
             body, buffers, metered = pacer.take(self._sent, now)
             head = self._frame(cast(Body, Raw(body)), self._sent)
@@ -281,7 +290,7 @@ class Link:
             else:
                 found[id(head)] = decode(head).body, buffers
         found |= {id(each): (_decoded(each.body), each.buffers) for each in pacer.waiting}
-        return list(found.values())
+        return [e[1].original if isinstance(e[1], StandIn) else e for e in found.values()]
 
     def _not_under_way(
         self, gaps: tuple[tuple[int, int], ...], now: float

@@ -6,7 +6,9 @@ broker on the way fails, the link sends the frame itself. So flows know nothing 
 
 from __future__ import annotations
 
+import math
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -15,19 +17,19 @@ from activebroker.core.errors import ProtocolError
 from activebroker.events import load
 from activebroker.matching import Chunk
 from activebroker.node.context import Context
-from activebroker.node.links.link import Link
+from activebroker.node.links.link import Link, StandIn
 from activebroker.node.links.peers import Peers
-from activebroker.node.multicast.paths import Paths, carries
+from activebroker.node.multicast.paths import Hub, Paths
 from activebroker.node.multicast.row_cache import RowCache, Rows
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import PROTOCOL_VERSION, Buffers, Frame
 from activebroker.protocol.routing import MAX_COPIES, Copy, Multicast
 
-DETOUR_TIMEOUT = 3.0  # seconds for which a target may miss a frame, plus its time at this rate:
-SLOWEST_LINK = 2000  # bytes a second
-LONGEST_DETOUR = 60.0
+DETOUR_TIMEOUT = 3.0  # seconds for which a target may miss a frame
+FAR_DETOUR_TIMEOUT, SLOWEST_LINK = 30.0, 2000  # plus the frame's time at so many bytes a second
 REST = 10.0  # seconds without detours to a target, after one has failed
-IDLE_CACHE = 30.0  # seconds; a receiver waits four times as long
+IDLE_CACHE = 30.0  # seconds after which both ends drop a cache
+SMALL_CACHE = 64 << 10  # bytes that are not worth that message
 
 
 @dataclass(slots=True)
@@ -42,10 +44,10 @@ class _Hop:
 
 
 class Carrier:
-    def __init__(self, context: Context, peers: Peers) -> None:
+    def __init__(self, context: Context, peers: Peers, hub: Hub) -> None:
         self._context = context
         self._peers = peers
-        self.paths = Paths(peers)
+        self.paths = Paths(peers, hub)
         self.arrived: deque[tuple[Frame, Buffers, str]] = deque()  # for here, with their senders
         self._hops: dict[str, _Hop] = {}
         self._drafts: dict[str, tuple[Multicast, Buffers]] = {}  # by peer, until `flush`
@@ -55,51 +57,53 @@ class Carrier:
         """Send a message along its path. Returns False if the caller has to send it directly."""
         if not (path := self.paths.of(root, target)):
             return False
-        hop, me = self._hop(target), self._peers.me
-        if not hop.link.peer_incarnation or self._context.now < hop.rests_until:
+        hop, me, now = self._hop(target), self._peers.me, self._context.now
+        link, is_first = hop.link, path[0] == target
+        if now < hop.rests_until or not all(self._serves(broker, target) for broker in path):
             return False
-        if not all(self._answers(broker) for broker in path):
+        self._flush(target)  # no frame may wait behind a later one, which may wait for it in turn
+        if link.metered if is_first else not link.clear(now):
             return False
-        for broker in path:
-            hop.brokers.setdefault(broker, self._peers.link(broker, self._context.now))
-        # No message may wait on a link behind a frame that it has to bring, nor behind a later one.
-        self._flush(target)
-        if hop.link.pacer and (path[0] == target or not hop.link.is_clear(self._context.now)):
-            return False  # a paced link numbers messages only as they leave
-        seq = hop.link.next_number() + (path[0] == target)
-        copy = Copy(target, hop.link.peer_incarnation, seq, path, head, ())
+        seq = 0 if is_first else link.next_number()
+        copy = Copy(target, link.peer_incarnation or link.addressed, seq, path, head, ())
         self._pass_on((me.name, me.incarnation), copy, Rows(chunk.batch, chunk.buffers))
-        self._flush(target)
-        hop.link.detour(head, buffers)
+        if is_first:
+            body, new = self._drafts.pop(target)
+            link.send(body, StandIn(new, (head, buffers)))
+        else:
+            link.detour(head, buffers)
+            hop.brokers = {broker: self._peers.link(broker, now) for broker in path} | hop.brokers
         return True
 
-    def receive(self, source: str, body: Multicast, buffers: Buffers) -> None:
-        """Raises ProtocolError. What is dropped here, its origin sends again."""
-        head, members = body.copies[0].head, self._peers.members
-        if source != body.origin[0] and not carries(members.get(source)):
-            return
-        if not body.copies[0].excerpts:
-            self._take(body, body.copies[0], buffers)
-            return
-        cache = self._hop(source).received
-        cache.used_at = self._context.now
-        if body.number:
-            if (type_ := self._context.registry.get(head.type)) is None:
-                raise ProtocolError(f"{source!r} sent events of a type that was not announced.")
-            cache.add(body.number, Rows(load(type_, head.supplier, buffers), buffers))
+    def receive(
+        self, source: str, body: Multicast, buffers: Buffers
+    ) -> list[tuple[Events, Buffers]]:
+        """Returns the message for which this one stands on its own link, if any. Raises
+        ProtocolError. What else is dropped here, its origin sends again."""
+        hop = self._hop(source)
+        if not body.copies:
+            hop.received = RowCache()
+            return []
+        if not (first := body.copies[0]).excerpts:
+            self._take(body, first, buffers)
+            return []
+        if body.number and (type_ := self._context.registry.get(first.head.type)) is not None:
+            with suppress(ProtocolError):  # the inlets report it
+                batch = load(type_, first.head.supplier, buffers)
+                hop.received.add(body.number, Rows(batch, buffers))
         try:
-            self._distribute(body, cache)
+            for copy in body.copies:
+                rows = hop.received.assemble(copy.excerpts)
+                hop.received.trim()
+                if not copy.seq:
+                    return [(copy.head, () if rows is None else rows.buffers)]
+                if rows is not None and copy.target == self._context.here:
+                    self._take(body, copy, rows.buffers)
+                elif rows is not None and self._peers.is_there((*copy.path, copy.target)[0]):
+                    self._pass_on(body.origin, copy, rows)
         finally:
             self.flush()
-
-    def _distribute(self, body: Multicast, cache: RowCache) -> None:
-        for copy in body.copies:
-            rows = cache.assemble(copy.excerpts)
-            cache.trim()
-            if rows is not None and copy.target == self._context.here:
-                self._take(body, copy, rows.buffers)
-            elif rows is not None and self._peers.is_there((*copy.path, copy.target)[0]):
-                self._pass_on(body.origin, copy, rows)
+        return []
 
     def flush(self) -> None:
         for peer in list(self._drafts):
@@ -117,26 +121,33 @@ class Carrier:
             elif self._has_failed(hop):
                 hop.link.end_detours()
                 hop.rests_until = now + REST
-            if hop.sent.batches and now - hop.sent.used_at > IDLE_CACHE:
+            if hop.sent.nbytes > SMALL_CACHE and now - hop.sent.used_at > IDLE_CACHE:
                 hop.sent = RowCache()
-            if hop.received.batches and now - hop.received.used_at > 4 * IDLE_CACHE:
-                hop.received = RowCache()
+                hop.link.send(Multicast((self._context.here, 0), 0, []))
 
     def _has_failed(self, hop: _Hop) -> bool:
-        links, nbytes = self._peers.links, next(iter(hop.link.detoured.values()))
-        if any(links.get(n) is not link or not self._answers(n) for n, link in hop.brokers.items()):
-            return True
-        timeout = min(DETOUR_TIMEOUT + nbytes / SLOWEST_LINK, LONGEST_DETOUR)
-        return self._context.now - hop.link.missed_since > timeout
+        link, timeout = hop.link, DETOUR_TIMEOUT
+        for broker, its in hop.brokers.items():
+            if self._peers.links.get(broker) is not its or not self._serves(broker, link.peer):
+                return True
+            if its.pacer and its.pacer.waiting:  # the frame may not have left yet
+                link.missed_since = math.inf
+        if link.pacer and link.pacer.is_far:
+            timeout = FAR_DETOUR_TIMEOUT + next(iter(link.detoured.values())) / SLOWEST_LINK
+        return self._context.now - link.missed_since > timeout
 
-    def _answers(self, broker: str) -> bool:
-        return self._peers.is_there(broker) and not self._peers.is_overdue(
-            broker, self._context.now
+    def _serves(self, broker: str, target: str) -> bool:
+        """A silent broker is avoided, unless all frames for the target pass it anyway."""
+        peers = self._peers
+        is_needed = peers.members.get(target, peers.me).site != peers.me.site
+        return peers.is_there(broker) and (
+            is_needed or not peers.is_overdue(broker, self._context.now)
         )
 
     def _take(self, body: Multicast, copy: Copy, buffers: Buffers) -> None:
         frame = Frame(PROTOCOL_VERSION, *body.origin, copy.incarnation, copy.seq, 0, (), copy.head)
-        if copy.target == self._context.here and self._peers.is_known(frame):
+        origin = self._peers.members.get(frame.sender)
+        if origin is not None and origin.incarnation == frame.incarnation:
             self.arrived.append((frame, buffers, frame.sender))
 
     def _pass_on(self, origin: tuple[str, int], copy: Copy, rows: Rows) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from activebroker.core.names import member_of
 from activebroker.node.links.peers import Peers
@@ -12,12 +12,14 @@ from activebroker.protocol.specs import FlowSpec, Member
 
 MAX_ROOTS = 4096  # channels whose targets are remembered
 
+Hub = Callable[[], Member | None]  # the broker through which sites reach each other
+
 
 class Paths:
     """All flows below one root channel count together, since they may carry the same rows."""
 
-    def __init__(self, peers: Peers) -> None:
-        self._peers = peers
+    def __init__(self, peers: Peers, hub: Hub) -> None:
+        self._peers, self._hub = peers, hub
         self.routed: dict[str, Mapping[str, Path]] = {}  # by root and target, as its policy has it
         self._targets: dict[str, dict[str, None]] = {}  # by root: those in other zones
         self._paths: dict[str, dict[str, Path]] = {}
@@ -26,14 +28,16 @@ class Paths:
 
     def opened(self, spec: FlowSpec) -> None:
         me, target = self._peers.me, self._peers.members.get(spec.target)
-        if target is None or target.zone == me.zone or member_of(me.name):
+        if target is None or _place(target) == _place(me) or member_of(me.name):
             return
         # A supplier's own subscriptions follow their policy: they have relays, or are direct.
         is_direct = spec.supplier is not None and spec.subscriber == f"inlet {spec.inlet}"
-        if is_direct and not self._gateways(target):
+        if is_direct and target.site == me.site:
             return
-        self._targets[spec.root] = self._targets.pop(spec.root, {}) | {spec.target: None}
-        self._changed(spec.root)
+        targets = self._targets[spec.root] = self._targets.pop(spec.root, {})
+        if spec.target not in targets:
+            targets[spec.target] = None
+            self._changed(spec.root)
         if len(self._targets) > MAX_ROOTS:
             del self._targets[oldest := next(iter(self._targets))]
             self._changed(oldest)
@@ -53,11 +57,6 @@ class Paths:
         if root not in self._paths:
             self._paths[root] = self._tree(root)
         return self._paths[root].get(target, ())
-
-    def entry(self, zone: str) -> str | None:
-        """The broker at which events enter a zone."""
-        brokers = (e for e in self._peers.members.values() if e.zone == zone and carries(e))
-        return next((broker.name for broker in brokers), None)
 
     def _changed(self, root: str) -> None:
         self._paths.pop(root, None)
@@ -82,16 +81,18 @@ class Paths:
 
     def _way(self, target: Member, routed: Path) -> Path:
         """Into the target's zone, and there along the path of the policy."""
-        me, members = self._peers.me, self._members
-        way = [*self._gateways(target), self.entry(target.zone)] if target.zone != me.zone else []
-        if target.address is not None and target.name not in way:
-            way += [
-                name for name in routed if name in members and members[name].zone == target.zone
-            ]
-        return tuple({n: None for n in way if n and n != me.name and carries(members.get(n))})
+        me, there = self._peers.me, _place(target)
+        inside = [e.name for e in self._members.values() if carries(e) and _place(e) == there]
+        way = [hub.name] if target.site != me.site and (hub := self._hub()) else []
+        if _place(me) != there and not set(way) & set(inside):
+            way += [target.site] if target.site else inside[:1]
+        way += [name for name in routed if name in inside]
+        way = way[: way.index(target.name) + 1] if target.name in way else way
+        return tuple({n: None for n in way if n != me.name and carries(self._members.get(n))})
 
-    def _gateways(self, target: Member) -> Path:
-        return ()
+
+def _place(member: Member) -> tuple[str, str]:
+    return member.site, "" if member.site else member.zone
 
 
 def carries(member: Member | None) -> bool:

@@ -15,7 +15,7 @@ from activebroker.node.dataplane.inlets import Inlets
 PLANTS = Plants()
 
 
-@PLANTS.add("a lost relay leaves those below it as they are", Teardown, "_fold")
+@PLANTS.add("a lost relay leaves those below it as they are", Teardown, "fold")
 def _(original: Original) -> Original:
     return lambda self, relay: None
 

@@ -130,7 +130,7 @@ class Outlet(Retention):
         self.relayed.pop(spec.subscriber, None)
         self.send_progress(spec.subscriber)
         subscriber = self.subscribers.get(spec.subscriber)
-        since = dict(spec.since)
+        since = dict(later(spec.since, (subscriber and subscriber.on_its_way) or {}))
         if subscriber is not None and not spec.resumes:
             since = {**subscriber.since, **since}
         known = subscriber is not None and not subscriber.closed

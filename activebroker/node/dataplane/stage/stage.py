@@ -34,6 +34,8 @@ from derivation.protocol import Error, State
 
 
 class Stage(Assembly):
+    next_events = 0  # of its next piece, if an equal filter has chosen: see `SharedRuns`
+
     # --- input --------------------------------------------------------------------------------
 
     def put(self, free: list[tuple[InFlow, Item | Mark | FlowEnded]]) -> None:
@@ -212,7 +214,7 @@ class Stage(Assembly):
         self.scheduler.enter(StageState.WORKING)  # first, so that the stage is `busy` throughout
         piece, limit = self._piece, max(1, self.calls.nbytes or self._pace.limit(self.outlet.room))
         limit = min(limit, self.operator.most_bytes)
-        events = 0 if self.batcher is None else self.batcher.events_for(limit)
+        events = self.next_events if self.batcher is None else self.batcher.events_for(limit)
         ends = self.tables.begin_piece(self.operator.passes) if takes else self.operator.passes
         owed = piece.fill(self.inbox, limit, ends, events) if takes else []
         offer = None

@@ -1,0 +1,84 @@
+"""Relays end before their supplier: when it takes its fan-out back, or when they serve nobody."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from activebroker.directory.engine.changes import Calls, Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.model.channels import Relay, Root
+from activebroker.directory.model.parts import Outlet
+from activebroker.directory.recovery.restart import Restart
+from activebroker.directory.recovery.teardown import Teardown
+from activebroker.protocol.orders import OpenFlow, ReclaimSubscribers, Undeploy
+from activebroker.protocol.specs import later
+
+IDLE_AFTER = 30.0  # seconds without a subscriber
+
+
+class RelayRemoval:
+    def __init__(self, context: Context, wiring: Wiring, teardown: Teardown) -> None:
+        self._context = context
+        self._graph = context.graph
+        self._wiring = wiring
+        self._teardown = teardown
+        self._restart = Restart(context, wiring)
+        self._idle: dict[Relay, float] = {}  # since when
+
+    def reclaim(self, root: Root, own: Outlet) -> Change[None]:
+        """Let a supplier serve all its subscribers itself."""
+        own.tree = None
+        for relay in self._graph.relays_of(root, own.supplier):
+            if relay.above is None and self._is_at_work(relay):
+                yield from self._reclaim(relay)
+
+    def idle(self) -> Iterator[tuple[Root, Change[None]]]:
+        """The changes that remove the relays which have been idle for long."""
+        now, before = self._context.now, self._idle
+        self._idle = {e: before.get(e, now) for e in self._graph.relays.values() if _is_idle(e)}
+        for relay in [each for each, since in self._idle.items() if now - since > IDLE_AFTER]:
+            del self._idle[relay]
+            yield relay.root, self._remove(relay)
+
+    def _is_at_work(self, relay: Relay) -> bool:
+        is_fed = relay.own.id in relay.root.outlets and relay.own.node in self._context.members
+        return is_fed and relay.name in self._graph.relays and not relay.stopped
+
+    def _remove(self, relay: Relay) -> Change[None]:
+        if self._is_at_work(relay) and _is_idle(relay):
+            calls = self._wiring.close_flows(
+                relay.root, self._graph.flows_to(relay.name), relay.name
+            )
+            calls += [(node, Undeploy(stage, True)) for node, stage in relay.places]
+            self._teardown.remove_relay(relay)
+            yield from self._wiring.tidy(calls)
+            yield from self._wiring.pushdown.feed_relays(relay.root)
+
+    def _reclaim(self, relay: Relay) -> Change[None]:
+        """This is a recovery without a new relay: the supplier has retained for the old one all
+        that any subscriber below it may lack."""
+        root, own, wiring = relay.root, relay.own, self._wiring
+        self._teardown.fold(relay)
+        places, inlets = relay.places, relay.wanting
+        yield from wiring.tidy((node, Undeploy(stage, True)) for node, stage in places)
+        received = yield from self._restart.release(relay, inlets, tuple(id for _, id in places))
+        self._teardown.remove_relay(relay)
+        flows = [self._graph.connect(root, own, each) for each in inlets if each.id in received]
+        specs = []
+        for flow in flows:
+            name, since = flow.inlet.subscriber, received[flow.inlet.id]
+            began = later(root.subscribers.get(name, {}), relay.subscribers[name])
+            root.subscribers[name] = began
+            # A subscription does not acknowledge again what it has.
+            done = since if flow.inlet.makes is None else began
+            specs.append(flow.spec(since=since, resumes=True, follows=True, began=done))
+        self._context.recorder.subscribers(root, inlets)
+        wiring.expect(flows)
+        calls: Calls = [(own.node, ReclaimSubscribers(own.id, relay.name, tuple(specs)))]
+        yield from wiring.tidy([*calls, *((own.node, OpenFlow(spec)) for spec in specs)])
+
+
+def _is_idle(relay: Relay) -> bool:
+    """One that a user has asked to serve all later subscribers waits for these."""
+    return not (relay.subscribers or relay.newcomers)

@@ -1,0 +1,122 @@
+"""Equal filters without state or effects share their runs at a node.
+
+Each keeps its own stage, offsets and checkpoints, and only takes another's result for the same
+input. So one may close, move or change at any time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass, field
+
+from activebroker.events import Batch, dump
+from activebroker.filters import RunResult
+from activebroker.matching import Chunk
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.stage import Stage
+from activebroker.node.effects import RunStage
+from activebroker.protocol.roles import FilterRole
+
+KEPT = 8  # runs, for filters that are behind
+
+
+@dataclass(slots=True, eq=False)
+class _Run:
+    batches: Sequence[Batch]
+    lacking: int  # so many filters have not asked for it
+    waiting: list[RunStage] = field(default_factory=list)
+    outcome: tuple[RunResult, float] | None = None  # with its seconds
+
+
+@dataclass(slots=True)
+class _Group:
+    key: Hashable
+    size: int = 0
+    runs: deque[_Run] = field(default_factory=lambda: deque(maxlen=KEPT))
+
+
+class SharedRuns:
+    def __init__(self, plane: Plane) -> None:
+        self._plane = plane
+        self.groups: dict[int, _Group] = {}  # by stage
+        self._by_key: dict[Hashable, _Group] = {}
+        self._running: dict[int, _Run] = {}  # by the stage whose filter does
+
+    def add(self, stage: Stage) -> None:
+        """A stage is new, or has another envelope."""
+        spec, code = stage.spec, stage.spec.envelope
+        self.remove(spec.id)
+        stage.next_events = 0
+        is_plain = isinstance(spec.role, FilterRole) and spec.engine == "python"
+        if is_plain and code and code.findings and code.findings.digest and not code.several:
+            key = code.findings.digest, code.author, spec.fields
+            group = self.groups[spec.id] = self._by_key.setdefault(key, _Group(key))
+            group.size += 1
+
+    def remove(self, stage: int) -> None:
+        self.done(stage, None)
+        if (group := self.groups.pop(stage, None)) is not None:
+            group.size -= 1
+            group.runs.clear()
+            if not group.size:
+                del self._by_key[group.key]
+
+    def next_events(self, stage: Stage) -> int:
+        """How many events another filter has taken at once from the same point; 0 if none has."""
+        group, items = self.groups.get(stage.spec.id), stage.inbox.items
+        if group and group.runs and items and isinstance(first := items[0][1], Chunk):
+            for run in reversed(group.runs):
+                if _start(run.batches[0]) == _start(first.batch):
+                    return sum(map(len, run.batches))
+        return 0
+
+    def takes(self, work: RunStage) -> bool:
+        """Whether the driver is spared this work."""
+        if (group := self.groups.get(work.stage)) is None or group.size < 2 or work.replays:
+            return False
+        batches = [item for item in work.items if isinstance(item, Batch)]
+        if not batches or len(batches) < len(work.items):
+            return False
+        for run in group.runs:
+            if len(run.batches) == len(batches) and all(map(_is_same, run.batches, batches)):
+                run.waiting.append(work)
+                run.lacking -= 1
+                if not run.lacking:
+                    group.runs.remove(run)
+                if run.outcome is not None:
+                    self._answer(run)
+                return True
+        self._running[work.stage] = run = _Run(batches, group.size - 1)
+        group.runs.append(run)
+        return False
+
+    def done(self, stage: int, result: RunResult | None, seconds: float = 0.0) -> None:
+        """After a failure each filter runs by itself, to have its own dead letters."""
+        if (run := self._running.pop(stage, None)) is None:
+            return
+        if result is not None and not (result.failures or result.stopped):
+            run.outcome = result, seconds
+        elif run in (runs := self.groups[stage].runs):
+            runs.remove(run)
+        self._answer(run)
+
+    def _answer(self, run: _Run) -> None:
+        waiting, run.waiting = run.waiting, []
+        for work in (each for each in waiting if each.stage in self.groups):
+            if run.outcome is None:
+                self._plane.context.effects.append(work)
+            else:
+                self._plane.stages[work.stage].done(run.outcome[0], 0.0, run.outcome[1])
+                self._plane.touch(work.stage)
+
+
+def _start(batch: Batch) -> tuple[str, int]:
+    return batch.supplier, batch.first_seq if len(batch) else -1
+
+
+def _is_same(one: Batch, other: Batch) -> bool:
+    if one is other:
+        return True
+    is_alike = (_start(one), len(one), one.type) == (_start(other), len(other), other.type)
+    return is_alike and bytes(dump(one)[0]) == bytes(dump(other)[0])
