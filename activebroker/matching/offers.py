@@ -6,7 +6,8 @@ condition with the fingerprint of the supplier's event type. The empty string pr
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any
 
@@ -24,6 +25,8 @@ from predicate_extract.backends.compiled import compiled
 
 NOTHING = "[]"  # overlaps no predicate
 MOST_ALTERNATIVES = 16
+REMEMBERED = 1 << 15  # offers: each device may have its own
+_offered = lru_cache(maxsize=REMEMBERED)(described)
 
 
 class Offer:
@@ -55,13 +58,15 @@ class Offer:
         for batch in batches:
             if len(inside := rows_within(batch, self._text)) < len(batch):
                 row = np.setdiff1d(np.arange(len(batch)), inside)[0]
-                raise self._refusal(f"Row {before + row} of the batch")
+                is_alone = not before and len(batch) == 1
+                raise self._refusal("The event" if is_alone else f"Row {before + row} of the batch")
             before += len(batch)
 
     def _refusal(self, what: str) -> EventRefused:
         return EventRefused(
             f"{what} is outside its supplier's offer: {self._text} is false for it, or raises. "
-            "Publish it with another supplier, or open this one with a wider offers=."
+            "Publish it with another supplier, or open this one with a wider offers=.",
+            offers=self._text,
         )
 
 
@@ -71,7 +76,9 @@ def overlaps(offer: str, interest: Interest, versions: Iterable[TypeDescription]
     if (alternatives := _alternatives(offer)) is None:
         return True
     types = {each.fingerprint: each for each in versions}
-    return any(_overlaps(text, types.get(key), interest) for text, key in alternatives)
+    return any(
+        key not in types or _test_of(interest, types[key])(text) for text, key in alternatives
+    )
 
 
 def either(one: str, other: str) -> str:
@@ -88,7 +95,7 @@ def text_of(offer: str) -> str:
     return " OR ".join(dict(_alternatives(offer) or ()))
 
 
-@lru_cache(maxsize=1 << 14)
+@lru_cache(maxsize=REMEMBERED)
 def _alternatives(offer: str) -> tuple[tuple[str, str], ...] | None:
     try:
         found = msgspec.json.decode(offer, type=tuple[tuple[str, str], ...])
@@ -97,13 +104,21 @@ def _alternatives(offer: str) -> tuple[tuple[str, str], ...] | None:
     return found if len(found) <= MOST_ALTERNATIVES else None
 
 
-@lru_cache(maxsize=1 << 16)
-def _overlaps(text: str, type: TypeDescription | None, interest: Interest) -> bool:
-    wanted = interest.predicate
-    if type is None or wanted is None or isinstance(offered := described(text, type), str):
-        return True
-    if contradicts(schema := schema_of(type), interest.assumes):
-        return True
-    is_json = type.fingerprint == JSON.fingerprint
-    solver = Solver([offered, wanted], None if is_json else schema, EFFORT)
-    return solver.possible((offered, HOLDS), (wanted, MATCHES))
+@lru_cache(maxsize=1 << 14)
+def _test_of(interest: Interest, type: TypeDescription) -> Callable[[str], bool]:
+    """Tells whether a condition on events of a type overlaps an interest."""
+    wanted, schema = interest.predicate, schema_of(type)
+    if wanted is None or contradicts(schema, interest.assumes):
+        return lambda text: True
+    known = None if type.fingerprint == JSON.fingerprint else schema
+    words = {word for field in wanted.fields() for word in re.findall(r"\w+", str(field))}
+
+    @lru_cache(maxsize=REMEMBERED)
+    def solve(text: str) -> bool:
+        if isinstance(offered := _offered(text, type), str):
+            return True
+        solver = Solver([offered, wanted], known, EFFORT)
+        return solver.possible((offered, HOLDS), (wanted, MATCHES))
+
+    # A condition on other fields excludes nothing, and need not even be parsed.
+    return lambda text: words.isdisjoint(re.findall(r"\w+", text)) or solve(text)

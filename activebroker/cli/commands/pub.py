@@ -58,6 +58,13 @@ def pub(
             help="The supplier's name. Filters keep their state for its next use.",
         ),
     ] = None,
+    offers: Annotated[
+        str | None,
+        typer.Option(
+            metavar="CONDITION",
+            help="What is true of all events, as in \"region = 'eu'\". Other records are bad.",
+        ),
+    ] = None,
     options: FromOptions = None,
     quiet: Quiet = False,
     key: Key = None,
@@ -77,7 +84,7 @@ def pub(
     with take_part("pub", address, key, limits, spool_of(spool)) as fabric:
         opened = open_channel(fabric, channel, event_type)
         type = JSON if opened.type.untyped else opened.type
-        with opened.supplier(name, keep=name is not None) as supplier:
+        with opened.supplier(name, keep=name is not None, offers=offers) as supplier:
             before = supplier.published  # by earlier runs with the spool
             try:
                 for records in _literal(file) if _is_json(file) else _read(file, settings, type):
@@ -128,8 +135,8 @@ def _publish(supplier: Supplier, records: Records, type: EventType) -> list[str]
     if not len(decoded.rows):
         return problems
     if type is not JSON:
-        supplier.publish_batch(pa.RecordBatch.from_arrays(decoded.columns, schema=type.schema))
-        return problems
+        rows = pa.RecordBatch.from_arrays(decoded.columns, schema=type.schema)
+        return problems + _publish_rows(supplier, records, rows)
     contents = type.codec.decode(decoded.columns, len(decoded.rows))
     try:
         supplier.publish_batch(contents)
@@ -140,6 +147,20 @@ def _publish(supplier: Supplier, records: Records, type: EventType) -> list[str]
             except EventRefused as error:
                 problems.append(_problem(records, None, str(error), text))
     return problems
+
+
+def _publish_rows(supplier: Supplier, records: Records, rows: pa.RecordBatch) -> list[str]:
+    """Halves a batch until the rows outside the offer are found."""
+    try:
+        supplier.publish_batch(rows)
+    except EventRefused as error:
+        if "offers" not in error.details:
+            raise
+        if len(rows) == 1:
+            return [_problem(records, None, str(error), str(rows.to_pylist()[0]).encode())]
+        halves = rows.slice(0, len(rows) // 2), rows.slice(len(rows) // 2)
+        return [each for half in halves for each in _publish_rows(supplier, records, half)]
+    return []
 
 
 def _problem(records: Records, line: int | None, reason: str, data: bytes) -> str:

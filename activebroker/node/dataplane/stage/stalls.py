@@ -75,4 +75,5 @@ def _cause(standing: Standing) -> str:
             "unread input, or its source is down or paused. See `activebroker status`, and let it "
             "catch up or close it."
         )
+    remedy += " If it is a device that will not return, run `activebroker forget`."
     return f"supplier {holder!r}, which holds the watermark back. {remedy}"
