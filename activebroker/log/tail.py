@@ -25,7 +25,8 @@ class Tail:
     bytes up to `committed` are durable, `position` is that of the next event, and `latest` the
     largest time of an event in the segment."""
 
-    def __init__(self, directory: Path, end: End) -> None:
+    def __init__(self, directory: Path, end: End, statistics: bool = True) -> None:
+        self._has_statistics = statistics
         self.header = end.header
         self.begin = end.begin
         self.size = self.committed = end.size
@@ -56,7 +57,8 @@ class Tail:
         if plain and self.header.compressed:
             payload = memoryview(compress(shuffle(payload)))
         frame = self._put(kind, payload, record.supplier, record.upto, record.events, type_at)
-        self._blocks.add(record, frame, plain - len(payload))
+        if self._has_statistics:
+            self._blocks.add(record, frame, plain - len(payload))
         self.position += record.events
         if self._pending_bytes >= _WRITE_BYTES:
             self._write_early()

@@ -49,6 +49,7 @@ class Log:
         keep_seconds: float | None,
         clock: Callable[[], int],
         compression: bool = False,
+        statistics: bool = True,
     ) -> None:
         self.path = path
         self.type = type
@@ -56,7 +57,7 @@ class Log:
         self._keep_bytes = keep_bytes
         self._keep_ns = None if keep_seconds is None else round(keep_seconds * 1e9)
         self._clock = clock
-        self._compression = compression
+        self._compression, self._statistics = compression, statistics
         self._registry = TypeRegistry()
         self._versions = [describe(type)]  # of the type
         self._admitted: set[str] = set()  # the fingerprints of types that were checked
@@ -77,19 +78,20 @@ class Log:
         keep_seconds: float | None = None,
         clock: Callable[[], int] = time.time_ns,
         compression: bool = False,
+        statistics: bool = True,
     ) -> Log:
         """Open the log in a directory, or begin one there.
 
         A new segment begins where one has `segment_bytes`. For `keep_bytes` and `keep_seconds` see
-        `retain`. With `compression`, new records are stored with zstd.
+        `retain`. With `compression`, new records are stored with zstd. Without `statistics`, they
+        are written faster, and `Reader.select` skips none.
 
         Raises LogInUse where another has it open to write, ChannelTypeConflict unless `type` is a
         version of the log's event type, LogDamaged where its end is not as it was committed, and
         LogUnavailable where the directory cannot be written.
         """
-        log = cls(
-            Path(path).absolute(), type, segment_bytes, keep_bytes, keep_seconds, clock, compression
-        )
+        how = segment_bytes, keep_bytes, keep_seconds, clock, compression, statistics
+        log = cls(Path(path).absolute(), type, *how)
         try:
             with log._or_broken("opened"):
                 log._open()
@@ -114,7 +116,7 @@ class Log:
             self._offsets = {}
             end = self._create(0, 0, 0, EARLIEST)
             self._first = end.header
-        self._tail = Tail(self.path, end)
+        self._tail = Tail(self.path, end, self._statistics)
         self._note = CommittedFile(self.path)
         self._files.append(self._note)
         sync_directory(self.path)
@@ -291,7 +293,7 @@ class Log:
             old.header.number + 1, old.position, old.header.bytes_before + old.size, old.latest
         )
         old.close()
-        self._tail = Tail(self.path, end)
+        self._tail = Tail(self.path, end, self._statistics)
         self._tell_committed(sync=True)
         self._drop()
 

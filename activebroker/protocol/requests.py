@@ -89,6 +89,7 @@ class OpenSupplier(Request, frozen=True):
     spool: SpoolId = ""
     backlog: Count = 0  # see `ReportSpool`
     dropped: Count = 0
+    unsent: Count | None = None  # who has more than this shows that the spool was restored
     offer: str = ""  # see `matching/offers.py`
 
 

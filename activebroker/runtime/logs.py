@@ -32,7 +32,8 @@ def open_log(spec: LogSpec, type: EventType) -> LogWriter:
 class DiskLog:
     """A log as a stage sees it; see `activebroker.node.execution.log_writer.Store`."""
 
-    def __init__(self, spec: LogSpec, type: EventType) -> None:
+    def __init__(self, spec: LogSpec, type: EventType, statistics: bool = True) -> None:
+        self._statistics = statistics
         self._spec, self._path, self._type = spec, Path(spec.path), type
         self._log: Log | None = None  # without it, the files can still be read
         self._pending: list[Record] = []
@@ -51,6 +52,7 @@ class DiskLog:
                 keep_bytes=spec.keep_bytes,
                 keep_seconds=spec.keep_seconds,
                 compression=spec.compression,
+                statistics=self._statistics,
             )
         )
         return self._log.offsets

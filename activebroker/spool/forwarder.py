@@ -13,12 +13,19 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Protocol
 
-from activebroker.core.errors import ActiveBrokerError, Closed, LogUnavailable, Unreachable
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Closed,
+    InvalidSubscription,
+    LogUnavailable,
+    UnknownChannel,
+    Unreachable,
+)
 from activebroker.core.timeouts import REQUEST_TIMEOUT
 from activebroker.events import Batch
 from activebroker.filters.shipping.system_envelopes import pack_sequencer
 from activebroker.io.driver.host import Steps
-from activebroker.io.driver.partition import Demand, Partition
+from activebroker.io.driver.partition import Demand, Offer, Partition
 from activebroker.matching import EVERYTHING
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
@@ -26,11 +33,11 @@ from activebroker.node.dataplane.throttle import LEAST_BATCH
 from activebroker.node.inputs import Input
 from activebroker.protocol.devices import ReportSpool
 from activebroker.protocol.messages import CallBody
-from activebroker.protocol.requests import CloseSupplier, OpenChannel, OpenSupplier
+from activebroker.protocol.requests import CloseSupplier, FindLog, OpenChannel, OpenSupplier
 from activebroker.protocol.sources import Cursor
 from activebroker.protocol.specs import CAUSAL
 from activebroker.spool.history import History
-from activebroker.spool.lane import Lane
+from activebroker.spool.lane import Boundary, Lane
 
 log = logging.getLogger(__name__)
 IDLE = float("inf")  # seconds: until it is woken
@@ -62,7 +69,9 @@ class Feed(Partition):
     def __init__(self, lane: Lane, seq: int, host: Host) -> None:
         super().__init__(lane.record.channel, lane.record.supplier, Cursor(), host.now, host.wake)
         self.stream = 0
-        self.is_logged = self.is_wanted = False
+        self.is_wanted = False
+        self.logs: dict[str, bool] = {}  # the outlet's
+        self.queue: deque[tuple[Batch | None, int]] = deque()  # each with the number after it
         self._lane, self._taken = lane, seq
         self.history = History(lane, host.wake)
 
@@ -74,7 +83,12 @@ class Feed(Partition):
         assert isinstance(outlet, SpoolOutlet)
         yield from self.history.inputs(outlet)
         yield from super().inputs(outlet)
-        self._taken = outlet.offsets[self.supplier][1]
+        while self._offer is None and self.queue:
+            self._offer = Offer(*self.queue.popleft(), ALL, {}, Future())
+            yield from super().inputs(outlet)
+        if not outlet.ended and (taken := outlet.offsets[self.supplier][1]) > self._taken:
+            self._taken = taken
+            self._changed()
 
     @property
     def demand(self) -> Demand:
@@ -83,11 +97,10 @@ class Feed(Partition):
     def see(self, outlet: Outlet, connected: bool = False) -> None:
         if not self.seen:  # its link may be slow
             outlet.room = min(outlet.room, LEAST_BATCH)
-        if outlet.subscribers.version != self._version and not outlet.ended:
-            subscribers = list(outlet.subscribers.values())
-            self.is_logged = any(each.stores for each in subscribers)
-            self.is_wanted = bool(subscribers)
-            self.stream, self._version, self.seen = outlet.stream, outlet.subscribers.version, True
+        found = outlet.logs, bool(outlet.subscribers)
+        if not outlet.ended and not (self.seen and found == (self.logs, self.is_wanted)):
+            self.logs, self.is_wanted = found
+            self.stream, self.seen = outlet.stream, True
             self._changed()
 
 
@@ -131,8 +144,14 @@ class Forwarder:
 
     def _open(self) -> Steps[Feed]:
         lane, host = self.lane, self._host
-        if not lane.creates and lane.record.fabric == host.fabric:
-            yield from self._ask(OpenChannel(lane.record.channel, None))  # raises if it was closed
+        if lane.record.fabric == host.fabric:
+            try:
+                yield from self._ask(OpenChannel(lane.record.channel, None))
+            except (Closed, UnknownChannel):
+                lane.note(closed=True, logged=False)
+                if not lane.creates:
+                    raise
+        yield from self._detect_restore()
         record = lane.record
         sequencer = pack_sequencer(lane.type, key=host.key) if record.order == CAUSAL else None
         how = record.type, record.routing, record.order, sequencer
@@ -150,74 +169,93 @@ class Forwarder:
                 spool=record.spool,
                 backlog=lane.backlog,
                 dropped=record.dropped,
+                unsent=self._unsent,
                 offer=record.offer,
             )
         )
         self._opened = record
         host.supply(feed)
         yield from self._until(lambda: feed.seen, feed)
-        if feed.stream != record.stream:
-            lane.store(stream=feed.stream, first_stream=record.first_stream or feed.stream)
+        lane.store(stream=feed.stream, first_stream=record.first_stream or feed.stream, unsent=None)
         self.feed = feed
         return feed
+
+    @property
+    def _unsent(self) -> int | None:
+        """Where the events of its stream begin that no subscriber can have."""
+        record = self.lane.record
+        if record.unsent is None or any(each.seq <= record.unsent for each in record.boundaries):
+            return None
+        return record.unsent
+
+    def _detect_restore(self) -> Steps[None]:
+        """A disk image looks like its original, whose later events have used the next numbers."""
+        record = self.lane.record
+        if (unsent := self._unsent) is not None and record.logged and record.stream is not None:
+            with suppress(UnknownChannel, Closed, InvalidSubscription, LogUnavailable):
+                stream, seq = (yield from self._ask(FindLog(*self._names))).offset
+                if stream == record.stream and seq > unsent:
+                    later = self.lane.record.boundaries
+                    self.lane.note(boundaries=(Boundary(unsent, ends=False), *later))
 
     def _await_subscribers(self, feed: Feed) -> Steps[None]:
         """A fabric that has just begun would acknowledge the backlog because it has nobody yet."""
         record = self.lane.record
-        if record.fabric == self._host.fabric:
-            return
+        is_new = record.closed or record.fabric != self._host.fabric
 
         def is_complete() -> bool:
-            return feed.is_logged if record.logged else feed.is_wanted or not record.awaits
+            if record.logged:
+                return any(feed.logs.values()) or not (is_new or feed.logs)
+            return feed.is_wanted or not (is_new and record.awaits)
 
         if not is_complete():
             what = "a log, as it had before: call channel.log" if record.logged else "a subscriber"
-            text = f"Channel {record.channel!r} is in a new fabric, and has yet to get {what}."
+            text = f"Channel {record.channel!r} has yet to get {what}."
             self._complain(Unreachable(text), logging.WARNING)
             yield from self._until(is_complete, feed)
+            self.lane.error = None
             yield from self._sleep(GATHERING)
+        self.lane.note(closed=False)
         self._acknowledged(feed, record.cursor)
 
     def _send(self, feed: Feed) -> Steps[None]:
         """Until all is acknowledged before a boundary, or the supplier has to be closed."""
         lane, host = self.lane, self._host
-        batches: deque[Batch] = deque()
-        taken: Future[bool] | None = None
         synced: Future[Any] | None = None
         offered = syncing = self.sent
         due = 0.0
         while True:
-            if taken is not None and taken.done():
-                taken, self.sent = None, offered
+            is_closed, self.sent = isinstance(feed.error, Closed), feed.backlog.start
             if synced is not None and synced.done():
                 synced.result()
                 synced, self._retry = None, FIRST_RETRY
                 self._acknowledged(feed, syncing)
-            if isinstance(feed.error, Closed):  # a later channel of its name is not to get these
+            if is_closed:  # a later channel of its name is not to get these
+                lane.note(closed=True, logged=False, awaits=True)
                 yield from self._result(host.sync(feed.outlet))
-                self._acknowledged(feed, self.sent)
+                lane.store(cursor=max(self.sent, lane.record.cursor))
             self._check(feed)
             record, limit = lane.record, self._limit()
             if (record.type, record.offer) != (self._opened.type, self._opened.offer):
                 return
             if feed.history.read(self.sent):
                 feed.filled()
-            if taken is None and not batches and max(self.sent, record.cursor) < limit:
-                batches += lane.read(max(self.sent, record.cursor), limit)
-            if taken is None and (batches or self.sent < limit):
-                batch = batches.popleft() if batches else None  # None: the rest was dropped
-                offered = limit if batch is None else batch.last_seq + 1
-                taken = self._watched(feed.offer(batch, offered, ALL))
+            if not feed.queue and offered < limit:
+                first = max(offered, record.cursor)
+                batches = lane.read(first, limit) if first < limit else []  # the rest was dropped
+                offered = batches[-1].last_seq + 1 if batches else limit
+                feed.queue += [(each, each.last_seq + 1) for each in batches] or [(None, limit)]
+                feed.filled()
             wait, is_last = self._report(), bool(record.boundaries) or not lane.is_open
             wait = min(wait, feed.history.report(host.now(), self._request))
             if synced is None and syncing < self.sent:
-                if host.now() >= due - 1e-6 or lane.is_urgent or (is_last and taken is None):
-                    lane.is_urgent &= taken is not None
+                if host.now() >= due - 1e-6 or lane.is_urgent or (is_last and self.sent >= limit):
+                    lane.is_urgent &= self.sent < limit
                     syncing, due = self.sent, host.now() + SYNC_EVERY
                     synced = self._watched(host.sync(feed.outlet))
                 else:
                     wait = min(wait, due - host.now())
-            elif synced is None and taken is None:
+            elif synced is None and self.sent >= limit:
                 self._acknowledged(feed, self.sent)  # its subscribers may have changed
                 if (record.boundaries or not self.is_needed) and not feed.history.is_busy:
                     return
@@ -242,7 +280,7 @@ class Forwarder:
 
     def _acknowledged(self, feed: Feed, seq: int) -> None:
         cursor, fabric = max(seq, self.lane.record.cursor), self._host.fabric
-        self.lane.note(cursor=cursor, fabric=fabric, logged=feed.is_logged, awaits=feed.is_wanted)
+        self.lane.note(cursor=cursor, fabric=fabric, logged=bool(feed.logs), awaits=feed.is_wanted)
         with suppress(LogUnavailable):  # an older cursor only makes subscribers drop more
             self.lane.store()
 

@@ -19,7 +19,7 @@ from activebroker.spool.storage import Storage
 
 LANES = "lane\n"  # begins the names of their blobs and logs
 READ_BYTES = 1 << 20
-RECENT_BYTES, RECENT_BATCHES = 8 << 20, 256  # that a forwarder need not read from the disk
+RECENT_BYTES, RECENT_BATCHES = 16 << 20, 256  # that a forwarder need not read from the disk
 
 
 class Boundary(msgspec.Struct, frozen=True):
@@ -48,6 +48,8 @@ class LaneRecord(msgspec.Struct, frozen=True):
     logged: bool = False  # its channel had a log there
     awaits: bool = False  # in another fabric, it waits for a first subscriber
     first_stream: int = 0
+    closed: bool = False  # its channel was found closed: the next one is as in another fabric
+    unsent: int | None = None  # no event from this number on was sent, if that is known
 
 
 def lane_name(channel: str, supplier: str) -> str:
@@ -73,6 +75,8 @@ class Lane:
         self._recent: deque[Batch] = deque()
         self._recent_bytes = 0
         self._count_dropped()
+        if record.unsent is None:
+            self.note(unsent=self.next)
 
     @property
     def backlog(self) -> int:

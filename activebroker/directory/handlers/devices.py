@@ -46,9 +46,11 @@ def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> in
         )
     if not body.spool:
         return new if body.stream is None else body.stream
-    had = (inputs_of(each).get(name, NOWHERE)[0] for each in context.graph.children(root))
+    had = max([NOWHERE, *(inputs_of(e).get(name, NOWHERE) for e in context.graph.children(root))])
     known = device or root.retired.get(name)
-    latest = max([known.stream if known else 0, *had])
+    latest = max(known.stream if known else 0, had[0])
+    if body.unsent is not None and had[0] == body.stream and had[1] > body.unsent:
+        return max(new, latest + 1)
     if body.stream is None or body.stream < latest or (device and device.spool != body.spool):
         return max(new, latest + 1)
     return body.stream

@@ -187,5 +187,5 @@ class SpooledMembership(Membership):
             self.write(buffer, 0.0)
         self.await_lanes(lanes, self.is_finished, time_left(CLOSE_TIMEOUT) / 2)
         if left := sum(lane.backlog for lane in lanes):
-            what = "%d events stay in the spool %s until a program connects with it again."
-            log.warning(what, left, self.spool.folder.path)
+            what = "The spool %s keeps a backlog of %d until a program connects with it again."
+            log.warning(what, self.spool.folder.path, left)

@@ -17,7 +17,7 @@ from activebroker.core.errors import ActiveBrokerError, FilterStopped, LogUnavai
 from activebroker.node.dataplane.acknowledgement_trace import Passage
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.plane import Plane
-from activebroker.node.effects import Reply, RequiredLog
+from activebroker.node.effects import Reply, RequiredLog, ResumeOutlet
 from activebroker.protocol.numbered import is_batch
 from activebroker.protocol.orders import ClosingNotice, FilterNotice, LogNotice
 from activebroker.protocol.specs import NOWHERE
@@ -149,6 +149,10 @@ class Syncs:
         known = logs.pop(name, None)
         outlet.awaited.pop(name, None)
         self._plane.touch(outlet.id)
+        if outlet.spooled:
+            others = {each: lives for each, lives in outlet.logs.items() if each != name}
+            outlet.logs = others if notice.closed else others | {name: not notice.lost}
+            self._context.effects.append(ResumeOutlet(outlet.id))
         if notice.closed or (notice.lost and known is None):
             return
         now = outlet.stream, _published(outlet)

@@ -31,6 +31,7 @@ class Folder:
     def __init__(self, options: Spool) -> None:
         self.path = Path(options.path).absolute()
         self.segment_bytes = min(max(options.max_bytes // 16, 4096), 8 << 20)
+        self._has_history = bool(options.keep_seconds)
         file = self.path / "format"
         with self._using():
             make_directory(self.path)
@@ -99,7 +100,9 @@ class Folder:
 
     def log(self, name: str, type: EventType) -> DiskLog:
         path = str(self._file(name, ".events"))
-        return DiskLog(LogSpec(path=path, segment_bytes=self.segment_bytes), type)
+        return DiskLog(
+            LogSpec(path=path, segment_bytes=self.segment_bytes), type, self._has_history
+        )
 
     def close(self) -> None:
         self._lock.close()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import logging
 import os
 import threading
@@ -20,7 +19,7 @@ from activebroker.io.driver.host import Steps
 from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.runtime.runtime import FORKED, Runtime
 from activebroker.runtime.spool.buffer import SpoolBuffer
-from activebroker.runtime.spool.folder import Folder
+from activebroker.runtime.spool.folder import FULL, Folder
 from activebroker.spool.forwarder import IDLE, Forwarder
 from activebroker.spool.lane import Lane
 from activebroker.spool.lanes import Lanes
@@ -165,7 +164,7 @@ class SpoolThread:
                 return ""
         except LogUnavailable as error:
             self._write_due = now + TEND
-            if getattr(error.__cause__, "errno", 0) in (errno.ENOSPC, errno.EDQUOT):
+            if getattr(error.__cause__, "errno", 0) in FULL:
                 with suppress(LogUnavailable):
                     if self.lanes.free():
                         self._write_due = 0.0

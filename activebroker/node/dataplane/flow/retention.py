@@ -28,6 +28,7 @@ class Retention(FlowControl):
         super().__init__(carry, supplier, by_seq)
         self.offsets: Offsets = {}  # how far the outlet has come
         self.ended = False
+        self.logs: dict[str, bool] = {}  # of a spooled supplier's channel; False: it is lost
         self.beside: dict[str, Self] = {}  # by subscriber, the outlets of stages at this node
         self.projector: Projector | None = None
 
