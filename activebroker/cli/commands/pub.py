@@ -17,6 +17,7 @@ from activebroker.cli.support.pipes import LOST, counted, note
 from activebroker.cli.support.session import (
     Address,
     ChannelType,
+    Heartbeat,
     Key,
     Quiet,
     open_channel,
@@ -69,6 +70,7 @@ def pub(
     quiet: Quiet = False,
     key: Key = None,
     spool: SpoolOption = None,
+    heartbeat: Heartbeat = None,
     limits: Annotated[
         Path | None,
         typer.Option(
@@ -81,7 +83,7 @@ def pub(
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     settings = options_of(options, "--from-option")
     bad = 0
-    with take_part("pub", address, key, limits, spool_of(spool)) as fabric:
+    with take_part("pub", address, key, limits, spool_of(spool), heartbeat) as fabric:
         opened = open_channel(fabric, channel, event_type)
         type = JSON if opened.type.untyped else opened.type
         with opened.supplier(name, keep=name is not None, offers=offers) as supplier:

@@ -49,6 +49,12 @@ class Calls:
         )
         self._context.effects.append(SetTimer(("call", call_id), patience))
         self._context.send(to, Call(call_id, body), ())
+        self._count(to, 1)
+
+    def _count(self, peer: str, more: int) -> None:
+        """A link with a long heartbeat watches its peer closely while calls wait."""
+        if (link := self._peers.links.get(peer)) is not None:
+            link.calls = max(0, link.calls + more)
 
     def answerer(self, caller: str, call_id: int) -> OnAnswer:
         """A function that sends the answer to a call."""
@@ -71,6 +77,7 @@ class Calls:
         if call.to != source:
             raise errors.ProtocolError(f"{source!r} answered what {call.to!r} was asked.")
         del self.pending[call_id]
+        self._count(source, -1)
         if error is not None:
             call.on_answer(None, errors.revive(error))
             return
@@ -84,6 +91,7 @@ class Calls:
 
     def expired(self, call_id: int) -> None:
         if (call := self.pending.pop(call_id, None)) is not None:
+            self._count(call.to, -1)
             who = self._context.quoted(call.to)
             message = f"{who} did not answer {call.what} within {call.patience:g} s."
             call.on_answer(

@@ -73,10 +73,11 @@ class Link:
     heartbeat: float = HEARTBEAT
     pacer: Pacer | None = None
     is_adapted: bool = False  # the last two are set for the peer
+    calls: int = 0  # that the peer has yet to answer
     _fragments: bytearray = field(default_factory=bytearray)  # of the message that is coming
     _resent: tuple[int, float] = 0, 0.0  # frames up to this one are not repeated until then
     _ask_every: float = ASK_EVERY
-    _owed_since: float = math.inf  # frames have been unacknowledged
+    _owed_since: float = math.inf  # the peer has owed an acknowledgement or an answer
     # Each frame with its number, and with `sent_bytes` before it.
     _unacked: deque[tuple[int, bytes, Buffers, int]] = field(default_factory=deque)
     _small: list[Bundled] = field(default_factory=list)  # not in sequence yet; see `seal`
@@ -158,7 +159,8 @@ class Link:
             self.outgoing.append((head, buffers))
             if pacer.waiting and not (pacer.may_send or pacer.is_far):
                 self.probe()  # the peer's next tick is many round trips away
-        self._owed_since = min(self._owed_since, now) if self._unacked else math.inf
+        is_owed = self._unacked or self.calls
+        self._owed_since = min(self._owed_since, now) if is_owed else math.inf
 
     def heard(self, now: float) -> None:
         """Something has come from the peer."""
