@@ -40,7 +40,7 @@ class Bench(Fabric):
         body = SwitchChannel(
             channel="x.Late", inlet=901, to=to, new_inlet=902, node=node, patience=5.0
         )
-        return self.carry_out(switch(self.context, self.wiring, body))
+        return self.carry_out(switch(self.context, self.wiring, None, body))
 
     def subscriptions(self) -> list[int]:
         inlets = (id for channel in self.graph.channels.values() for id in channel.inlets)
