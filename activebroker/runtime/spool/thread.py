@@ -93,12 +93,12 @@ class SpoolThread:
         self._awake.set()
 
     def stop(self) -> None:
-        self._checkpoints.close()
         self.ended = self.ended or Closed("The fabric was closed.")
         self._awake.set()
         self._thread.join()
 
     def release(self) -> None:
+        self._checkpoints.close()
         self.lanes.close()
         self.folder.close()
 
