@@ -82,6 +82,7 @@ class Feature(StrEnum):
     OFFER = auto()
     FIREWALL = auto()  # pairs of hosts that cannot dial
     GATEWAY = auto()
+    HISTORY = auto()  # the chain starts in the past of the spools
 
 
 F = Feature
@@ -126,6 +127,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.OFFER: 0.0,
     F.FIREWALL: 0.0,
     F.GATEWAY: 0.0,
+    F.HISTORY: 0.0,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),
@@ -146,12 +148,15 @@ NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.UNDECIDED: (F.FOLDED, F.SHARED_STREAM),
     F.LAGGING: (F.SHARED_STREAM,),
     F.FULL_SPOOL: (F.SPOOL,),
+    F.HISTORY: (F.SPOOL,),
 }
 # From here on, features have a random stream of their own: one more changes only the jobs with it.
 OWN_STREAM = list(Feature).index(F.MAP)
 # The table of combinations is about one request. Most refused pairs still fit into one job, at
 # different filters; but the order of a root channel holds for every request below it.
 OF_THE_ROOT = {F.CAUSAL: Property.CAUSAL}
+# With these, spools do not have all that was published, or cannot be asked.
+WITHOUT_HISTORY = F.SOURCE, F.NUMBERED, F.FULL_SPOOL, F.CAUSAL
 OF_A_REQUEST = {
     F.NUMBERED: Property.PUBLISH_ONCE,
     F.RULES: Property.EACH,
@@ -167,6 +172,8 @@ def with_needs(features: Iterable[Feature]) -> frozenset[Feature]:
 def are_allowed(features: Iterable[Feature]) -> bool:
     """Whether one job may have all these features."""
     present = with_needs(features)
+    if F.HISTORY in present and not present.isdisjoint(WITHOUT_HISTORY):
+        return False
     roots = [OF_THE_ROOT[each] for each in present if each in OF_THE_ROOT]
     return all(combine(*roots, OF_A_REQUEST[each]) for each in present if each in OF_A_REQUEST)
 

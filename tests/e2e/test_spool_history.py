@@ -15,6 +15,7 @@ from brokers_for_tests import PATIENCE, Plain, until
 
 import activebroker as ab
 from activebroker.core.errors import InvalidSubscription
+from activebroker.windows import Aggregate, Count, Tumbling
 
 EVER = datetime(2000, 1, 1, tzinfo=UTC)
 LONG, PAD = 3000, 10_000  # events and their bytes: more than the flows' credit holds
@@ -57,8 +58,13 @@ def ask(readings, kind, since=EVER, at="supplier"):
     return channel, channel.subscribe(), accumulate if kind == "stateful" else list
 
 
+def receive(subscription):
+    subscription.timeout = PATIENCE
+    return next(iter(subscription))
+
+
 def take(subscription, count):
-    return [subscription.receive(timeout=PATIENCE).content["n"] for _ in range(count)]
+    return [receive(subscription).content["n"] for _ in range(count)]
 
 
 def answers(fabric):
@@ -167,10 +173,10 @@ def test_retention_overtakes_a_reader(site, caplog):
     site.start("pump", max_bytes=LONG * PAD * 5 // 4)
     site.publish("pump", LONG, PAD)
     _, subscription, _ = ask(site.readings, "exact")
-    events = [subscription.receive(timeout=PATIENCE)]
+    events = [receive(subscription)]
     site.publish("pump", 2 * LONG, PAD, waits=False)
     while events[-1].seq < 2 * LONG - 1:
-        events.append(subscription.receive(timeout=PATIENCE))
+        events.append(receive(subscription))
     ((before, after),) = [(a, b) for a, b in pairwise(events) if b.seq - a.seq > 2]
     assert [e.seq for e in events] == selected(0, before.seq + 1) + selected(after.seq, 2 * LONG)
     await_states(site.fabric, pump="answered")
@@ -188,15 +194,15 @@ def test_windows_wait_for_a_device_that_is_away_and_for_a_members(site):
     site.publish("pump", 1001)
     site.publish("fan", 1001)
     site.kill("fan")
-    window = ab.Aggregate(ab.Tumbling(100), time="n", n=ab.Count())
+    window = Aggregate(Tumbling(100), time="n", n=Count())
     counts = site.readings.derive(window, since=EVER).subscribe()
     await_states(site.fabric, pump="answered", fan="away")
     site.start("fan")
-    assert [counts.receive(timeout=PATIENCE).content.n for _ in range(10)] == [200] * 10
+    assert [receive(counts).content.n for _ in range(10)] == [200] * 10
     site.start("valve", key=token)
     site.publish("valve", 1001)
     counts = site.readings.derive(window, since=EVER).subscribe()
-    assert [counts.receive(timeout=PATIENCE).content.n for _ in range(10)] == [300] * 10
+    assert [receive(counts).content.n for _ in range(10)] == [300] * 10
     doubled = site.readings.map(lambda e: {"n": 2 * e["n"]} if e["n"] < 2 else None, since=EVER)
     assert Counter(take(doubled.subscribe(), 6)) == {0: 3, 2: 3}
 

@@ -164,6 +164,8 @@ class Chain:
         packed, parent = code.packed(self._codes[link.kind]), self.name_at(depth)
         since = {parent: Since()} if depth == self.job.live else {}
         since |= {RIGHT: Since()} if packed.branches and self._replays_right else {}
+        if not self.job.live and (not depth or parent == "log"):  # a log starts the replay above it
+            since[parent] = Since() if depth else Since(time=0)
         lease = self._world.options.lease or None
         if link.reads == "keys":
             self._world.forwarded.setdefault(link.kind, [])

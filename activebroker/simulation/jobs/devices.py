@@ -35,6 +35,8 @@ def with_devices(scenario: Scenario, features: frozenset[Feature]) -> Scenario:
         draw.sites()
     if F.FIREWALL in features:
         draw.firewalls()
+    if F.HISTORY in features:
+        draw.history()
     steps = tuple(sorted(draw.steps, key=lambda step: step.at))
     return Scenario(scenario.seed, draw.options, steps, tuple(draw.faults), draw.job)
 
@@ -51,6 +53,7 @@ class _Draw:
     def spools(self) -> None:
         pick, options = self._rng.choice, self.options
         hosts = SOURCE_NAMES[: pick((1, options.sources, options.sources))]
+        hosts = SOURCE_NAMES[: options.sources] if self._has(F.HISTORY) else hosts
         self.options = replace(options, spools=(*hosts, *[MEMBERS_HOST] * options.members))
         self.job = replace(self.job, suppliers=self.job.suppliers or 1)
         devices = range(self._first, self._first + len(hosts))
@@ -98,6 +101,16 @@ class _Draw:
     def _lengthen_ways(self, **changes: Any) -> None:
         """A frame may now be lost on each of four legs."""
         self.options = replace(self.options, loss=min(self.options.loss, 0.02), **changes)
+
+    def history(self) -> None:
+        """Questions come just before another step or fault. A closed supplier would not answer."""
+        rng, self.job = self._rng, replace(self.job, asks=True)
+        self.steps = [each for each in self.steps if each.do != "close supplier"]
+        times = [each.at for each in self.steps] + [each.at for each in self.faults]
+        asked, subscribed = (
+            max(0.0, at - rng.random() * self._turn) for at in rng.sample(times, 2)
+        )
+        self.steps += [Step(asked, "derive past"), Step(subscribed, "subscribe", 0, 0, 1)]
 
     def _add(self, chance: float, do: FaultKind, host: int, *lengths: float) -> None:
         """A fault beside another step or fault, with events before it, during it and after it."""

@@ -192,7 +192,9 @@ class Play:
     def _derive_rest(self, _: object = None) -> Script[None]:
         if not self._has_rest:
             self._has_rest = True
-            self._programs.took_effect(F.REPLAY, self._publishers.origins)
+            origins = self._publishers.origins
+            self._programs.took_effect(F.REPLAY, self._job.replays and origins)
+            self._programs.took_effect(F.HISTORY, self._job.asks and origins)
             yield from self._chain.derive(len(self._job.links))
             yield from self._readers.open_last()
 

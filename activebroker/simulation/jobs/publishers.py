@@ -233,6 +233,8 @@ class Publishers:
 
         spool = self._world.spools[own.host]
         spool.options = replace(spool.options, max_bytes=self._job.spool_bytes)
+        if self._job.asks:
+            spool.options = replace(spool.options, keep_seconds=1e9)
         if self._job.drops:
             spool.options = replace(spool.options, when_full="drop_oldest")
         spooled = own.spooled = spool.suppliers[own.root, own.name] = Spooled(open, killed)

@@ -166,7 +166,10 @@ class Readers:
             depth = sum(each.kind in IN_STEP for each in self._job.links) or depth
         is_past = bool(step.choice) and self._chain.name_at(depth) == "log"
         host = SINK_NAMES[step.host % self._world.options.sinks]
-        yield from self._subscribe(host, depth, not is_past, Since(0) if is_past else None)
+        since = Since(0) if is_past else None
+        if step.choice and self._job.asks and not depth:
+            since = Since(time=0)
+        yield from self._subscribe(host, depth, since is None, since)
 
     def _subscribe(
         self,

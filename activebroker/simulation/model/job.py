@@ -133,6 +133,7 @@ class Job:
     crowd: tuple[Narrow, ...] = ()
     fields: int = 0  # a seed for the fields of its subscriptions; 0: they want all
     offers: bool = False  # one more supplier has only events that the first link does not want yet
+    asks: bool = False  # all links are derived later, and start in the past of the spools
     spool_bytes: int = 1 << 30
     drops: bool = False  # a full spool does; otherwise its suppliers wait
 
@@ -147,5 +148,7 @@ class Job:
     @property
     def live(self) -> int:
         """How many links are derived before the first event is published."""
+        if self.asks and not self.has("log", upto=1):
+            return 0
         kinds = [each.kind for each in self.links]
         return kinds.index("log") + 1 if self.replays and "log" in kinds else len(kinds)
