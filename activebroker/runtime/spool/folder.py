@@ -83,20 +83,25 @@ class Folder:
                 self._replace_anyway(file, checksum(body), body)
 
     def _replace_anyway(self, file: Path, *parts: bytes) -> None:
-        """A full disk gets room only by sending, for which records have to be written."""
-        reserve = self.path / "reserve"
         try:
             _replace(file, *parts)
         except OSError as error:
             if error.errno not in FULL:
                 raise
-            reserve.unlink(missing_ok=True)
+            self.spend_reserve()
             _replace(file, *parts)
         finally:
             with suppress(OSError):
                 file.with_suffix(".new").unlink(missing_ok=True)
-                with reserve.open("ab", buffering=0) as opened:
-                    opened.write(bytes(max(0, RESERVE - opened.tell())))
+            self.fill_reserve()
+
+    def spend_reserve(self) -> None:
+        """To get room on a full disk, a record or a segment's header has to be written first."""
+        (self.path / "reserve").unlink(missing_ok=True)
+
+    def fill_reserve(self) -> None:
+        with suppress(OSError), (self.path / "reserve").open("ab", buffering=0) as opened:
+            opened.write(bytes(max(0, RESERVE - opened.tell())))
 
     def log(self, name: str, type: EventType) -> DiskLog:
         path = str(self._file(name, ".events"))

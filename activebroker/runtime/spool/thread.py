@@ -165,10 +165,12 @@ class SpoolThread:
         except LogUnavailable as error:
             self._write_due = now + TEND
             if getattr(error.__cause__, "errno", 0) in FULL:
-                with suppress(LogUnavailable):
+                with suppress(OSError):
+                    self.folder.spend_reserve()
                     if self.lanes.free():
                         self._write_due = 0.0
                         self._awake.set()
+                self.folder.fill_reserve()
             return f"the spool {self.folder.path} cannot be written: {error.__cause__ or error}."
         return (
             f"the spool {self.folder.path} is full of unacknowledged events. Raise max_bytes, or "

@@ -6,15 +6,18 @@ import os
 import shutil
 import time
 from dataclasses import dataclass, make_dataclass
+from pathlib import Path
 
 import pytest
 from brokers_for_tests import PATIENCE, until
 
 import activebroker as ab
 from activebroker import aio
+from activebroker.cli.runner.channel_output import ChannelOutput
 from activebroker.core import errors
 from activebroker.fabric import serve
 from activebroker.fabric.session import reconnect, spooled_membership
+from activebroker.io import Context, Url
 from activebroker.log import tail
 from activebroker.runtime.spool import thread
 from activebroker.spool import forwarder
@@ -125,6 +128,7 @@ def test_a_channel_that_was_opened_without_the_fabric_works_with_it(hub):
         assert next(iter(other.subscribe(timeout=PATIENCE))).content == Reading(7)
 
 
+@pytest.mark.slow
 def test_only_closing_the_supplier_ends_its_stream(hub):
     hub.stop()
     hub.run([0, 1])
@@ -174,6 +178,7 @@ def test_a_full_spool_makes_publish_wait(hub):
     assert size(hub) < 30_000 and supplier.dropped == 0
 
 
+@pytest.mark.slow
 def test_history_goes_first_and_then_the_oldest_events_are_counted(hub):
     options = {"max_bytes": 40_000, "keep_seconds": 1e6, "when_full": "drop_oldest"}
     with hub.device(**options) as fabric:
@@ -189,6 +194,7 @@ def test_history_goes_first_and_then_the_oldest_events_are_counted(hub):
 
 
 @pytest.mark.parametrize("years", [-30, 30])
+@pytest.mark.slow
 def test_a_clock_that_jumps_deletes_no_backlog(hub, monkeypatch, years):
     hub.stop()
     hub.run(range(500), max_bytes=60_000, keep_seconds=1)
@@ -320,3 +326,28 @@ def test_folders_that_are_refused(hub):
 def test_options_are_checked(bad):
     with pytest.raises(errors.InvalidOption, match=next(iter(bad))):
         ab.Spool("spool", **bad)
+
+
+def test_format_1(hub):
+    """0 and 1 are acknowledged, a stream ends after 3, and `run` has spooled half of 4 and 5."""
+    shutil.copytree(Path(__file__).with_name("stored") / "format_1", hub.spool)
+    with hub.device() as fabric:
+        output = ChannelOutput(Url("tcp", path="readings"), fabric)
+        assert output.open(Context("output", "sink", hub.channel.type)) == b"mark"
+        assert hub.logged(4) == [2, 3, 4, 5]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", [{"order": "causal"}, {"routing": "zones"}])
+def test_a_new_fabric_gets_the_channel_as_it_was_opened(hub, how, caplog):
+    hub.fabric.channel("other", Reading, **how).log(hub.path / "first", at="hub")
+    for n in (0, 1):
+        with hub.device() as fabric:
+            publish(fabric.channel("other", Reading, **how).supplier(), [n])
+        hub.stop()
+    hub.start()
+    with hub.device():
+        until(lambda: "call channel.log" in caplog.text, "the device waits")
+        hub.channel = hub.fabric.channel("other", **how)
+        hub.channel.log(hub.path / "second", at="hub")
+        assert hub.logged(1) == [1]
