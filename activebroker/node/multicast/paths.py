@@ -85,10 +85,15 @@ class Paths:
         inside = [e.name for e in self._members.values() if carries(e) and _place(e) == there]
         way = [hub.name] if target.site != me.site and (hub := self._hub()) else []
         if _place(me) != there and not set(way) & set(inside):
-            way += [target.site] if target.site else inside[:1]
+            way += self._gateway(target) if target.site else inside[:1]
         way += [name for name in routed if name in inside]
         way = way[: way.index(target.name) + 1] if target.name in way else way
         return tuple({n: None for n in way if n != me.name and carries(self._members.get(n))})
+
+    def _gateway(self, target: Member) -> list[str]:
+        """A device whose gateway has died continues through another of its zone."""
+        gateways = [e.name for e in self._members.values() if e.gateway and e.zone == target.zone]
+        return [target.site] if target.site in self._members else sorted(gateways)[:1]
 
 
 def _place(member: Member) -> tuple[str, str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -10,12 +11,26 @@ from scene_for_tests import FOUND_LOST, Scene, Sink
 
 from activebroker.filters import Envelope, FilterSpec, analyse, pack
 from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import Member
 from activebroker.simulation.model.filters import ITEM, KEY, Count
 from activebroker.simulation.scenarios.rare_kinds import ROUTED
+from activebroker.simulation.world.host import Host
 
 BLOB = 20_000
 CLIENTS = [f"c{n}" for n in range(12)]
 NEAR, FAR, OTHER = CLIENTS[2::3], CLIENTS[::3], CLIENTS[1::3]  # the hub is in the first zone
+
+
+def count_bytes(scene: Scene) -> Counter[tuple[str, str]]:
+    counts = Counter[tuple[str, str]]()
+    transmit = scene.net.network.transmit
+
+    def counted(source: Any, peer: str, address: Any, frames: Any, *more: Any) -> None:
+        counts[source.name, peer] += sum(len(h) + sum(map(len, b)) for h, b in frames)
+        transmit(source, peer, address, frames, *more)
+
+    scene.net.network.transmit = counted  # type: ignore[method-assign]
+    return counts
 
 
 class Sites(Scene):
@@ -23,14 +38,7 @@ class Sites(Scene):
 
     def __init__(self, zones: int = 3, **options: Any) -> None:
         super().__init__(clients=CLIENTS, brokers=("far", "other", "near"), zones=zones, **options)
-        self.bytes = Counter[tuple[str, str]]()
-        transmit = self.net.network.transmit
-
-        def counted(source: Any, peer: str, address: Any, frames: Any, *more: Any) -> None:
-            self.bytes[source.name, peer] += sum(len(h) + sum(map(len, b)) for h, b in frames)
-            transmit(source, peer, address, frames, *more)
-
-        self.net.network.transmit = counted  # type: ignore[method-assign]
+        self.bytes = count_bytes(self)
         self.source = self.supplier(NEAR[0], "A")
 
     def crossing(self, *groups: int) -> int:
@@ -133,3 +141,33 @@ def test_within_a_zone_a_derived_channel_takes_the_paths_of_its_policy(policy: s
 def packed(filter: Any) -> Envelope:
     spec = FilterSpec.of(filter)
     return pack(spec, ITEM, analyse(spec, ITEM), key=KEY)
+
+
+def join(scene: Scene, name: str, zone: str, via: str, heartbeat: float) -> None:
+    member = Member(name, name, not via, 1, zone, gateway=not via, via=via, heartbeat=heartbeat)
+    host = scene.net.hosts[name] = Host(scene.net, member)
+    host.node.forwarding.hops.gateway = scene.host(via).member if via else None
+    scene.net.join(host)
+    scene.net.run_until(lambda: host.joined)
+
+
+@pytest.mark.slow(sample=4)
+@pytest.mark.parametrize("heartbeat", [1.0, 20.0])
+@pytest.mark.parametrize("is_derived", [True, False])
+def test_one_copy_leaves_a_site_and_one_enters_another(is_derived: bool, heartbeat: float) -> None:
+    scene, desks = Scene(), [f"desk{n}" for n in range(10)]
+    counts = count_bytes(scene)
+    for each in ("oslo", "n", ""), ("rome", "s", ""), ("pump", "n", "oslo"):
+        join(scene, *each, heartbeat)
+    for desk in desks:
+        join(scene, desk, "s", "rome", heartbeat)
+    source = scene.supplier("pump", "A")
+    name = scene.derive(Count, "supplier") if is_derived else "x"
+    sinks = [scene.subscribe(host, name) for host in (*desks, "rome", "hub", "west")]
+    counts.clear()
+    scene.net.network.options = replace(scene.net.network.options, bandwidth=32_000)
+    for _ in range(4):
+        source.publish(0, 0, 0, blob=BLOB)
+    scene.net.run_until(lambda: all(len(sink.traces) == 12 for sink in sinks))
+    assert max(counts["oslo", "hub"], counts["hub", "rome"]) < 1.5 * 12 * BLOB
+    scene.finish(*sinks)
