@@ -145,8 +145,6 @@ class Directory:
         context.outside = replace(outside, call=dispatch.call, tell=dispatch.tell)
         self._stories = Stories(context, queue)
         self._wiring = wiring = Wiring(context)
-        self._reviews: set[int] = set()  # stages whose `ReviewWanted` is in the queue
-        self._inquiries: set[int] = set()  # and those whose `IdlenessAsked` is being answered
         self._leases = Leases(context)
         self._shared_objects = SharedObjects(context)
         self._groups = Groups(context)
@@ -459,19 +457,8 @@ class Directory:
                     self.context.tell(node, FlowDropped(flow, outlet))
             case StateRefused():
                 self._queue.submit(self._teardown.refused(body), lambda result, error: None)
-            case ReviewWanted(name, stage) if stage not in self._reviews:
-                self._reviews.add(stage)
-                review = self._watermarks.review(body)
-                obstacle = self._obstacle(CloseChannel(name))
-                self._queue.submit(review, lambda *_: self._reviews.discard(stage), obstacle)
-            case HoldWanted():
-                self._watermarks.hold(body)
-            case IdlenessAsked(_, stage) if stage not in self._inquiries:
-                self._inquiries.add(stage)
-                inquiry = self._watermarks.inquire(body)
-                self._queue.run_beside(inquiry, lambda *_: self._inquiries.discard(stage))
-            case StallSeen():
-                self._watermarks.warn(body)
+            case ReviewWanted() | HoldWanted() | IdlenessAsked() | StallSeen():
+                self._watermarks.told(body, self._queue, self._obstacle(CloseChannel(body.channel)))
             case JoinHome() | ToHome():
                 self._shared_objects.told(source, body)
             case PeerSuspected():

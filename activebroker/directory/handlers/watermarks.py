@@ -7,6 +7,7 @@ from activebroker.core.timeouts import REVIEW_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.idleness import Inquiry, is_partition
@@ -49,6 +50,26 @@ class Watermarks:
     ) -> None:
         self._context, self._wiring = context, wiring
         self._sources, self._resumption = sources, resumption
+        self._reviews: set[int] = set()  # stages whose `ReviewWanted` is in the queue
+        self._inquiries: set[int] = set()  # and those whose `IdlenessAsked` is being answered
+
+    def told(
+        self,
+        body: ReviewWanted | HoldWanted | IdlenessAsked | StallSeen,
+        queue: RequestQueue,
+        obstacle: Obstacle,
+    ) -> None:
+        match body:
+            case ReviewWanted(_, stage) if stage not in self._reviews:
+                self._reviews.add(stage)
+                queue.submit(self.review(body), lambda *_: self._reviews.discard(stage), obstacle)
+            case HoldWanted():
+                self.hold(body)
+            case IdlenessAsked(_, stage) if stage not in self._inquiries:
+                self._inquiries.add(stage)
+                queue.run_beside(self.inquire(body), lambda *_: self._inquiries.discard(stage))
+            case StallSeen():
+                self.warn(body)
 
     def review(self, body: ReviewWanted) -> Change[None]:
         """A supplier that is not open may have events on their way, and a recovered filter has

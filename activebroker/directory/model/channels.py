@@ -401,12 +401,6 @@ class Derived(_Channel, Staged):
         return isinstance(self.parent, Derived) and self.parent.leaves_step
 
     @property
-    def wide(self) -> bool:
-        """Whether the filter is sent events for old and new parameters."""
-        feeding = (self.parent.inlets[stage] for stage in self.stages)
-        return self.next is not None or not all(each.interest.certain for each in feeding)
-
-    @property
     def wanting(self) -> list[Inlet]:
         """The inlets that want the channel's events."""
         return [each for each in self.inlets.values() if not each.unfed]

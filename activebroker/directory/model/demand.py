@@ -73,7 +73,8 @@ def hindrance(channel: Derived) -> str:
         return "any event may raise, which stops its filter"
     if not channel.sequenced:
         return "it is below a log, or a filter that may forward several events or forward later"
-    if channel.wide:
+    feeding = (channel.parent.inlets[stage] for stage in channel.stages)
+    if channel.next is not None or not all(each.interest.certain for each in feeding):
         return "its parameters are changing"
     if channel.leaves_step:
         return "a filter above it is being upgraded"
