@@ -44,7 +44,7 @@ class DataId(msgspec.Struct, frozen=True):
     epoch: Count = 0  # at the node with the directory
 
 
-class Member(msgspec.Struct, frozen=True, omit_defaults=True):
+class Member(msgspec.Struct, frozen=True):
     """A node of the fabric."""
 
     name: str

@@ -33,6 +33,12 @@ _EMPTY = bytes(8)  # the first history
 FRESH = checksum(_EMPTY)
 
 
+def _following(history: bytes, plain: bytes) -> bytes:
+    """The next history. It holds a long head whole: a filter may follow for another device."""
+    head = _SIZE + int.from_bytes(plain[:_SIZE])
+    return plain if HISTORY < head == len(plain) else (history + plain)[-HISTORY:]
+
+
 class Codec:
     """Both directions. `forced` is this process's option; None leaves the decision to this."""
 
@@ -64,7 +70,7 @@ class Codec:
             slot, history = self._sent.pop(next(iter(self._sent)))[0], _EMPTY
         if is_large:  # it gains little, and so a backlog outlives a reconnection
             history = _EMPTY
-        self._sent[context] = slot, (history + plain)[-HISTORY:]
+        self._sent[context] = slot, _following(history, plain)
         return HEADER.pack(slot, checksum(history)) + compress(plain, history, 1 if is_large else 6)
 
     def unpack(self, packed: bytes) -> tuple[list[Any] | None, bytes | None]:
@@ -82,7 +88,7 @@ class Codec:
         elif check != checksum(history):
             return None, RESTART
         plain = decompress(packed[HEADER.size :], MOST_DECLARED, history)
-        self._received[slot] = (history + plain)[-HISTORY:]
+        self._received[slot] = _following(history, plain)
         self._is_remote = True  # the peer may know of a tunnel
         self._taken += 1
         end = _SIZE + int.from_bytes(plain[:_SIZE])

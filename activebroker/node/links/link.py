@@ -228,13 +228,13 @@ class Link:
         beat = self.heard_at + self.heartbeat
         return min(beat, max(self._owed_since, self.heard_at + HEARTBEAT))
 
-    def lost_at(self, gives_orders: bool) -> float:
+    def lost_at(self, gives_orders: bool, timeout: float = LOST_AFTER) -> float:
         """When the peer has been silent for too long. The directory counts on knowing that by the
         time an order expires, whatever the heartbeat."""
         if self.heartbeat == HEARTBEAT:
-            return self.heard_at + LOST_AFTER
+            return self.heard_at + timeout
         ordered_at = max(self._owed_since - HEARTBEAT, self.heard_at) if gives_orders else math.inf
-        return min(ordered_at + LOST_AFTER, self.expected_at + OVERDUE_TIMEOUT)
+        return min(ordered_at + timeout, self.expected_at + OVERDUE_TIMEOUT)
 
     @property
     def _beat_at(self) -> float:

@@ -42,9 +42,9 @@ class Pending:
             if not begin:
                 return self.body, self.buffers
         parts = [memoryview(each).cast("B") for each in (*self.buffers, self.body)]
-        pieces, at = [], 0
+        pieces, at, end = [], 0, self.sent if self.sent < self.size else sum(map(len, parts))
         for part in parts:
-            pieces.append(part[max(0, begin - at) : max(0, self.sent - at)])
+            pieces.append(part[max(0, begin - at) : max(0, end - at)])
             at += len(part)
         sizes = tuple(map(len, parts)) if self.sent == self.size else ()
         return encoded(Fragment(self.context, sizes)), (b"".join(pieces),)
@@ -52,6 +52,8 @@ class Pending:
 
 @dataclass(slots=True)
 class Pacer:
+    # Not at the registrar: its copies have to cut alike, and may encode a body differently.
+    counts_bodies: bool = True
     window: int = FIRST_WINDOW
     waiting: deque[Pending] = field(default_factory=deque)
     backlog: int = 0  # bytes that wait
@@ -78,7 +80,7 @@ class Pacer:
 
     def add(self, body: Body, buffers: Buffers, metered: int) -> None:
         data = encoded(body)
-        size = len(data) + sum(memoryview(each).nbytes for each in buffers)
+        size = len(data) * self.counts_bodies + sum(memoryview(each).nbytes for each in buffers)
         self.waiting.append(Pending(data, buffers, compression_context(body), size, metered))
         self.backlog += size
         self.given += size

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from activebroker.core.timeouts import DISTANT_TIMEOUT, HEARTBEAT, QUIET_AFTER
+from activebroker.core.timeouts import DISTANT_TIMEOUT, HEARTBEAT, LOST_AFTER, QUIET_AFTER
 from activebroker.node.effects import Transmit
 from activebroker.node.links.link import Link
 from activebroker.node.links.pacer import Pacer
@@ -10,7 +10,7 @@ from activebroker.node.links.rosters import Rosters
 from activebroker.protocol.flows import FlowOpened
 from activebroker.protocol.frame import PROTOCOL_VERSION, Buffers, Frame, encode
 from activebroker.protocol.messages import GRACE, Body, Expelled, Heard, MembersChanged
-from activebroker.protocol.specs import Member
+from activebroker.protocol.specs import REGISTRAR, Member
 from activebroker.protocol.status import Traffic
 
 GONE_KEPT = 4096
@@ -30,7 +30,10 @@ class Peers:
         self._to_greet: dict[str, None] = {}  # peers that have hung up since the last tick
 
     def send(self, to: str, body: Body, now: float, buffers: Buffers = ()) -> None:
-        if (link := self.link(to, now)).heartbeat > HEARTBEAT:
+        link = self.link(to, now)
+        if not link.is_adapted and type(body) is MembersChanged:  # before this node has that list
+            self._adapt(link, next((each for each in body.members if each.name == to), None))
+        if link.heartbeat > HEARTBEAT:
             if type(body) is MembersChanged:
                 self.rosters.change(to, body)
                 return
@@ -55,13 +58,13 @@ class Peers:
         self._adapt(link := Link(self.me.name, self.me.incarnation, peer, now, incarnation))
         return link
 
-    def _adapt(self, link: Link) -> None:
+    def _adapt(self, link: Link, member: Member | None = None) -> None:
         """Once the peer is known: take the longer heartbeat, and pace what crosses a network."""
-        me, member = self.me, self.members.get(link.peer)
+        me, member = self.me, member or self.members.get(link.peer)
         if member is not None and member.incarnation:
             link.is_adapted, link.heartbeat = True, max(me.heartbeat, member.heartbeat)
             if me.is_distant or member.is_distant or 0 != me.machine != member.machine != 0:
-                link.pacer = Pacer()
+                link.pacer = Pacer(counts_bodies=me.name != REGISTRAR)
 
     def incarnation(self, peer: str) -> int:
         """The incarnation of a node as its frames say; 0 if it has not been heard."""
@@ -193,7 +196,8 @@ class Peers:
 
     def silent(self, now: float, gives_orders: bool = False) -> list[str]:
         """The peers that have not been heard for too long."""
-        return [peer for peer, link in self.links.items() if now > link.lost_at(gives_orders)]
+        links = self.links.items()
+        return [peer for peer, link in links if now > link.lost_at(gives_orders, LOST_AFTER)]
 
     def is_quiet(self, peer: str, now: float) -> bool:
         """Whether a peer should have been heard by now."""

@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import ProtocolError
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import LOST_AFTER, MAJORITY_TIMEOUT
@@ -375,6 +377,11 @@ class ReplicatedNode(Node):
                     news = FromRegistrar(term, self._me, voters, copy.index, _parts(frames))
                     if peer == self.name:
                         self._hear(news)
+                    elif (member := self.peers.members.get(peer)) and member.is_distant:
+                        for frame in news.frames:  # different kinds are not compressed together
+                            self._post(
+                                Member(peer, address, False, 0), replace(news, frames=(frame,))
+                            )
                     else:
                         self._post(Member(peer, address, False, 0), news)
 
