@@ -13,6 +13,7 @@ from activebroker.protocol.frame import Buffers
 from activebroker.protocol.specs import Count
 
 MARK = b">"  # no frame begins with it
+LETTER = b"\xc1"  # nor with this, which begins a message about the registrar
 PIECE = 8 << 10  # bytes: a second at 64 kbit/s
 MOST_HOPS = 3  # gateway, hub, gateway
 

@@ -22,9 +22,9 @@ from activebroker.node.inputs import FrameArrived, Input, PeerHeard
 from activebroker.node.links.next_hops import Hop, NextHops
 from activebroker.node.links.peers import Peers
 from activebroker.node.links.trunk import Trunk
-from activebroker.node.registrar.messages import MARK as LETTER
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.parcel import (
+    LETTER,
     MARK,
     MOST_HOPS,
     PIECE,

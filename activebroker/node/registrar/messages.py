@@ -11,11 +11,12 @@ from activebroker.core import decoding
 from activebroker.core.decoding import UNDECODABLE
 from activebroker.core.errors import ProtocolError
 from activebroker.protocol.frame import PROTOCOL_VERSION
+from activebroker.protocol.parcel import LETTER
 from activebroker.protocol.specs import Count, Member
 from activebroker.replication.messages import RaftMessage
 from derivation.protocol import Message
 
-MARK = b"\xc1"  # before a `Letter`; no frame begins with it
+MARK = LETTER  # before a `Letter`
 Parts = tuple[bytes, ...]  # the head of a frame, and its buffers
 Kind = Literal["tick", "frames", "heard", "hung up", "ended", "absent"]
 
