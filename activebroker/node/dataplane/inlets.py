@@ -356,7 +356,8 @@ class Inlets:
                 stage.checkpointer.repeat(opened.supplier)
                 # One that has published nothing retains nothing, and a checkpoint is a write.
                 is_new = opened.supplier is not None and opened.so_far is None
-                if not (is_new and stage.spec.durable):
+                # A recovered relay has had nothing yet, but will retain what it is sent again.
+                if opened.follows or not (is_new and stage.spec.durable):
                     stage.checkpointer.urge()
                 self._plane.awake[inlet.id] = stage
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))

@@ -256,6 +256,14 @@ class Mirror(FIFOFilter):
         super().enqueue(event)
 
 
+class Twin(FIFOFilter):
+    """Forwards all. It has no state, and yet has to run: equal ones share their runs."""
+
+    def enqueue(self, event: Event) -> None:
+        if hex(event.content.group):
+            super().enqueue(event)
+
+
 class OfGroup(FIFOFilter):
     """The exact filter of a narrow subscriber."""
 

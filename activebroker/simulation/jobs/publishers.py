@@ -432,6 +432,10 @@ class Publishers:
         if own.closed and own.name == MEMBER:  # then it is not the member's any more
             self._programs.expected(answer)
         self._programs.took_effect(Feature.RELAY, succeeded(answer) and not is_tree)
+        if step.place % 2 and own.name != MEMBER:
+            yield self._world.random.choice((0.0, 0.1, 1.0))
+            if is_ready(own.host) and not own.over:
+                yield from self._programs.ask(own.host, Offload(*names, "supplier", patience))
 
     def change_source(self, step: Step) -> Script[None]:
         if not self._options.partitions:

@@ -22,7 +22,14 @@ from activebroker.protocol.specs import Since
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code
 from activebroker.simulation.jobs.chain import Chain
-from activebroker.simulation.jobs.filters import READING, WRONG_TIME, Mirror, OfGroup, as_reading
+from activebroker.simulation.jobs.filters import (
+    READING,
+    WRONG_TIME,
+    Mirror,
+    OfGroup,
+    Twin,
+    as_reading,
+)
 from activebroker.simulation.jobs.programs import (
     AGAIN,
     OWNER,
@@ -43,7 +50,7 @@ from activebroker.simulation.model.job import (
     SOURCE,
     Narrow,
 )
-from activebroker.simulation.model.scenario import SINK_NAMES, Step
+from activebroker.simulation.model.scenario import SINK_NAMES, SOURCE_NAMES, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.user_records import Consumer
 from activebroker.simulation.world.users import pick
@@ -117,10 +124,11 @@ class Readers:
             at = CONSUMER if world.random.random() < 0.3 else chain.brokers(1)[0]
             yield from chain.add(Derive(parent, own, envelope, at, ""), MEMBERS_HOST)
             yield from self._subscribe(MEMBERS_HOST, depth, name=own)
-        if world.options.routing != "direct":  # only subscriptions to a root are routed
+        if world.options.routing != "direct":  # only subscriptions to a root have relays
             yield from self._subscribe(self._last_host, 0)
             if self._job.has(*JOINS):
                 yield from self._subscribe(self._last_host, 0, name=RIGHT)
+            yield from self._open_in_zones()
         if switches:
             allowed = [combine(Property.SWITCH, *each.properties) for each in chain.links]
             self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
@@ -136,6 +144,18 @@ class Readers:
             yield from self._subscribe(
                 narrow.host or self._last_host, depth, name=name, narrow=narrow
             )
+
+    def _open_in_zones(self) -> Script[None]:
+        """Several processes take the same events, some through equal filters of their own."""
+        chain, world = self._chain, self._world
+        hosts = *SINK_NAMES[: world.options.sinks], *SOURCE_NAMES[: world.options.sources]
+        depth, at = world.random.randint(0, chain.depth), chain.brokers(1)[0]
+        for host in hosts:
+            yield from self._subscribe(host, chain.depth)
+            if chain.type_at(depth) is READING and world.random.random() < 0.6:
+                name, envelope = f"twin.{host}", code.plain(Twin, READING)
+                yield from chain.add(Derive(chain.name_at(depth), name, envelope, at, ""))
+                yield from self._subscribe(host, depth, name=name)
 
     def open_last(self) -> Script[None]:
         """Those at the end of the chain. A replay waits only for the first."""
