@@ -153,7 +153,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         With `since`, as for `subscribe`, the filter is fed from this channel's log, and then what
         is published, without a gap or a repetition; "supplier" is then the log's broker. The replay
         begins when the new channel, or one derived from it, gets its first subscription or log,
-        which so has all of the output. Without a consumer, call `start_replay`.
+        which so has all of the output. Without a consumer, call `start_replay`. Without a log, a
+        datetime feeds it from the spools of the channel's suppliers: see docs/guide/devices.md.
 
         `fields` are those that the filter is sent, as in `["id", "user.name"]`, and that its dead
         letters keep. Events that it forwards unchanged still have all that their consumers need.

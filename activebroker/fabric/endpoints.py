@@ -194,7 +194,7 @@ class Endpoints(Generic[T]):
         """Subscribe to the events that are published after this call returns.
 
         With `since`, the subscription starts with earlier events from the channel's log (see
-        `log`).
+        `log`). Without a log, a datetime takes them from the spools of the channel's suppliers.
 
         `since` is a position in the log (0: all that is left), a datetime (from the first event
         that was published then or later), or the first sequence number that is wanted of each
