@@ -11,6 +11,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from activebroker.core import decoding
 from activebroker.core.errors import EventTypeError, ProtocolError
 from activebroker.core.limits import MAX_EVENT_TYPES, MAX_SCHEMA_BYTES
 from activebroker.events.batch import Batch, Mask, Unreadable
@@ -94,7 +95,7 @@ def projection_of(type: TypeDescription) -> Projection:
     if (text := (schema_of(type).metadata or {}).get(PROJECTION_KEY)) is None:
         return None
     try:
-        return msgspec.convert(json.loads(text), tuple[Path, ...])
+        return decoding.convert(json.loads(text), tuple[Path, ...])
     except _MALFORMED as error:
         raise ProtocolError(f"an event type's projection is malformed: {error}") from error
 

@@ -16,6 +16,7 @@ from typing import Any, ClassVar
 import msgspec
 import pyarrow as pa
 
+from activebroker.core import decoding
 from activebroker.core.errors import FieldNotSent
 from activebroker.events.columns.generated import Namespace
 from activebroker.events.columns.json_text import JsonObjects, dumps, loads
@@ -25,7 +26,7 @@ from activebroker.events.columns.nested import Maybe, Struct
 from activebroker.events.columns.records import Record
 from predicate_extract.algebra.projection import Path, of
 
-_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_members = decoding.json_decoder(dict[str, msgspec.Raw]).decode
 _REMEMBERED = 1024  # keys of a `Wanted`
 _OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor")
 # Python looks these up in the type, so `__getattr__` does not supply them.
