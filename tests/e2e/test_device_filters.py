@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, islice
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ import pytest
 from brokers_for_tests import PATIENCE, Plain, until
 
 import activebroker as ab
+from activebroker.core.errors import InvalidFilter, MoveRefused
 from activebroker.windows import Aggregate, Sum, Tumbling
 
 pytestmark = pytest.mark.slow
@@ -112,6 +113,7 @@ class Site:
     def restart_hub(self) -> None:
         os.kill(self.hub.pid("hub"), signal.SIGKILL)
         self.hub.start_first_again()
+        self.fabric.status()  # waits until this process is back, with its subscriptions
 
     def lose(self, device: Device) -> None:
         name = device("fabric._membership.node")
@@ -128,6 +130,7 @@ class Reading:
 
 
 class Sums(ab.FIFOFilter):
+    parameters = ("factor",)
     factor = 1
 
     def __init__(self) -> None:
@@ -191,7 +194,7 @@ def test_every_kind_of_filter_survives_kills_of_both_sides(site: Site) -> None:
     failing = site.logged(lambda r: 1 // (r.n % 100) > 0, "failing")
     window = Aggregate(Tumbling(70), time="n", partial=True, total=Sum("n"))
     windows = site.logged(window, "windows", at="hub")
-    live = site.readings.derive(Sums).subscribe()
+    live = site.readings.derive(Sums).subscribe(timeout=PATIENCE)
     device = Device(site, "a", "b")
     device.send(100)
     for upto in (200, 300, 400):
@@ -203,7 +206,7 @@ def test_every_kind_of_filter_survives_kills_of_both_sides(site: Site) -> None:
             device.restart()
     device.send(500)
     doubled = [n for n in range(500) for _ in range(2)]
-    got = [live.get(timeout=PATIENCE) for _ in range(1000)]
+    got = list(islice(live, 1000))
     for name in "ab":
         assert stored(even, name) == list(range(0, 500, 2))
         assert stored(summed, name) == sums(500)
@@ -213,10 +216,10 @@ def test_every_kind_of_filter_survives_kills_of_both_sides(site: Site) -> None:
         assert stored(below, name) == list(accumulate(range(0, 500, 2)))
         assert (counted := stored(erratic, name)) == list(range(max(300, len(counted))))
         assert stored(large, name) == list(range(1, 501))
-    with windows.subscribe(since=0) as results:
-        totals = [results.get(timeout=PATIENCE).content.total for _ in range(7)]
+    with windows.subscribe(since=0, timeout=PATIENCE) as results:
+        totals = [each.content.total for each in islice(results, 7)]
     assert totals == [2 * sum(range(start, start + 70)) for start in range(0, 490, 70)]
-    assert len(list(failing.dead_letters)) == 10
+    assert len(list(failing.errors)) == 10
 
 
 @pytest.mark.parametrize("code", [Sums, Large])
@@ -234,7 +237,7 @@ def test_moves_with_kills_and_an_absent_device(site: Site, code: Any) -> None:
     here("publish(150)")
     here.restart()
     here.send(200)
-    with pytest.raises(ab.MoveRefused, match="'away'"):
+    with pytest.raises(MoveRefused, match="'away'"):
         channel.move("hub")
     site.restart_hub()
     away.start()
@@ -261,7 +264,7 @@ def test_a_device_catches_up_with_changes(site: Site) -> None:
     device.send(10)
     site.lose(device)
     upgraded.upgrade(Negated, migrate=lambda state: state | {"total": state["total"] + 1000})
-    with pytest.raises(ab.InvalidFilter, match="'a'"):
+    with pytest.raises(InvalidFilter, match="'a'"):
         upgraded.upgrade(Sums)
     tuned.reconfigure(factor=2)
     renewed.close()

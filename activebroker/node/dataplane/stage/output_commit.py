@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from activebroker.events import TypeRegistry, describe, load
 from activebroker.filters.shared import Update
-from activebroker.matching import Chunk
+from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.activity import (
     AFTER_OUTPUT,
@@ -38,6 +38,7 @@ class OutputCommit(OutputPolicy):
         super().__init__(checkpointer, outlet)
         self.replica = replica
         self.unsent: list[Item] = []
+        self._was_in_step = False  # what is unsent has sequence numbers, from before an upgrade
         self._new = False  # something was made for which no checkpoint has been asked
         self._saved = False  # what is unsent is in a checkpoint
         # Output that has left, and that the directory has to keep until it is acknowledged: the
@@ -55,6 +56,7 @@ class OutputCommit(OutputPolicy):
         """Take the output of a checkpoint. Raises ProtocolError if it is malformed."""
         self._saved = True
         for each in saved:
+            self._was_in_step |= self._outlet.left_step and each.upto[1] < COUNTED
             if each.type is None:
                 self.unsent.append(StreamEnded(0, 0, each.supplier, each.upto))
             else:
@@ -62,6 +64,14 @@ class OutputCommit(OutputPolicy):
                 self.unsent.append(Chunk(batch, upto=each.upto))
 
     def release(self) -> list[Item]:
+        if not self._was_in_step:
+            return self._release()
+        self._outlet.left_step = False  # subscribers know repetitions by their first offsets
+        self.emit(self._release())
+        self._outlet.left_step, self._was_in_step = True, bool(self.unsent)
+        return []
+
+    def _release(self) -> list[Item]:
         checkpointer = self._checkpointer
         # A filter that leaves its suppliers is lost with them until it can have a checkpoint.
         saves = checkpointer.can_commit
