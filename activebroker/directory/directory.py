@@ -25,6 +25,7 @@ from activebroker.directory.access.permissions import Permissions
 from activebroker.directory.durability import stored_requests
 from activebroker.directory.durability.copies import Copies
 from activebroker.directory.durability.resumption import Resumption
+from activebroker.directory.engine import devices
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done, Outside
 from activebroker.directory.engine.request_queue import (
@@ -34,7 +35,6 @@ from activebroker.directory.engine.request_queue import (
     RequestQueue,
 )
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.handlers import devices
 from activebroker.directory.handlers.channels import Channels
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.membership import Membership

@@ -12,11 +12,11 @@ from collections import defaultdict
 
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, PROGRAM_RETURN_TIMEOUT
 from activebroker.directory.durability.restoration import restore
+from activebroker.directory.engine import devices
 from activebroker.directory.engine.changes import Change, Together
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.handlers import devices
 from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.demand import demand
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER

@@ -16,13 +16,12 @@ from activebroker.core.errors import (
     UnknownChannel,
     suggestion,
 )
-from activebroker.directory.engine import device_filters
+from activebroker.directory.engine import device_filters, devices
 from activebroker.directory.engine.announcements import announce, excuse
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import ask_all, notices_for
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.handlers import devices
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.switches import admit
 from activebroker.directory.logs.histories import past_of, warn_of_unspooled

@@ -166,7 +166,7 @@ class Root(_Channel):
     # By name, whether each may have unread input; see `handlers/sources.py`.
     sources: dict[str, bool] = field(default_factory=dict)
     devices: dict[str, Device] = field(default_factory=dict)  # by supplier, open or absent
-    retired: dict[str, Device] = field(default_factory=dict)  # see `handlers/devices.py`
+    retired: dict[str, Device] = field(default_factory=dict)  # see `engine/devices.py`
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
-from activebroker.directory.engine import device_filters
+from activebroker.directory.engine import device_filters, devices
 from activebroker.directory.engine.changes import (
     Attempt,
     AwaitStored,
@@ -25,7 +25,6 @@ from activebroker.directory.engine.supplier_notices import (
     trouble_notices,
 )
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.handlers import devices
 from activebroker.directory.logs.replays import remind_no_more
 from activebroker.directory.logs.required_logs import log_notices, lost_logs
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
