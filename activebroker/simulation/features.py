@@ -122,12 +122,12 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.PROJECTED: 0.25,
     F.EXACT_TRANSFORM: 0.12,
     F.PUSHDOWN: 0.25,
-    F.SPOOL: 0.0,
-    F.FULL_SPOOL: 0.0,
-    F.OFFER: 0.0,
-    F.FIREWALL: 0.0,
-    F.GATEWAY: 0.0,
     F.HISTORY: 0.0,
+    F.SPOOL: 0.2,
+    F.FULL_SPOOL: 0.12,
+    F.OFFER: 0.15,
+    F.FIREWALL: 0.12,
+    F.GATEWAY: 0.12,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),
