@@ -52,7 +52,7 @@ class Losses:
         excuse = self.excuse(own := origin.publisher)
         if excuse is Excuse.CUT:
             return origin.number >= own.acknowledged
-        if excuse is Excuse.DROPPED and own.spooled:
+        if excuse is Excuse.DROPPED and own.spooled and not self.may_fall_behind(own):
             return origin.number in own.spooled.dropped
         return excuse is not None and not origin.is_last
 
