@@ -15,6 +15,7 @@ from test_seeds import check, kept, named
 from activebroker.core.combinations import combine
 from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.handlers import reconfiguration
+from activebroker.directory.model import streams
 from activebroker.directory.recovery import stretches
 from activebroker.directory.tables import barrier, key_holders
 from activebroker.filters.aligned import aligner
@@ -26,6 +27,7 @@ from activebroker.simulation.model.job import Job, Link
 from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 from activebroker.simulation.report.pairs import pairs_table, unmet
 from activebroker.simulation.run import run
+from activebroker.spool.forwarder import Forwarder
 
 F = Feature
 PLANTS = Plants(IN_THE_CORE | IN_CONNECTORS | IN_KEY_GROUPS)
@@ -83,6 +85,20 @@ def _(original):
     )
 
 
+@PLANTS.add("a spool stores its cursor before the acknowledgement", Forwarder, "_report")
+def _(original):
+    def report(self):
+        self.lane.store(cursor=max(self.sent, self.lane.record.cursor))
+        return original(self)
+
+    return report
+
+
+@PLANTS.add("an absent device holds no watermark", streams, "absent_devices")
+def _(original):
+    return lambda root: {}
+
+
 # The first seed that finds each, in jobs with these features alone. The search continues from
 # there if the traffic has changed.
 FOUND = {
@@ -101,6 +117,8 @@ FOUND = {
     "a reader is ahead of its supplier's keys": (13, F.TABLE_KEYS),
     "a subscriber does not wait for its fields": (27, F.FIELDS, F.PUSHDOWN, F.PROJECTED),
     "an upgrade does not wait for its new fields": (1, F.PROJECTED, F.UPGRADE),
+    "a spool stores its cursor before the acknowledgement": (0, F.SPOOL, F.LOG),
+    "an absent device holds no watermark": (0, F.SPOOL, F.WINDOW),
 }
 
 
