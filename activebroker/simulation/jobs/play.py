@@ -103,7 +103,6 @@ class Play:
         self._programs.took_effect(
             F.ROUTING, any(isinstance(e.spec.role, RelayRole) for e in stages)
         )
-        self._publishers.look_at_offer()
         for step in scenario.steps:
             world.soon(step.at, partial(self._do, step))
         faults.plan(scenario.faults)
@@ -239,6 +238,7 @@ class Play:
         """New events reach every reader, though no channel is closed."""
         yield LOOK
         publishers = self._publishers
+        yield from publishers.settle_offer()
         yield from publishers.flush_spools()
         if lost := sum(len(e.rows) for e in publishers.all if self._losses.may_fall_behind(e)):
             publishers.publish_last(range(-min(2 * lost, 140), 0))

@@ -6,7 +6,7 @@ import random
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from itertools import dropwhile, filterfalse
+from itertools import dropwhile
 from typing import NamedTuple
 
 from activebroker.core.errors import Closed
@@ -63,7 +63,7 @@ from activebroker.simulation.model.job import (
     SOURCE,
     Job,
 )
-from activebroker.simulation.model.machines import is_unserved
+from activebroker.simulation.model.machines import is_outside
 from activebroker.simulation.model.scenario import SOURCE_NAMES, Options, Step
 from activebroker.simulation.model.systems import Topic
 from activebroker.simulation.world.host import Host
@@ -167,6 +167,7 @@ class Publishers:
         self._has_failed: set[str] = set()  # the source's events that a filter may have failed on
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
+        self._silent: Publisher | None = None  # it has no last events
         # A held event may leave in the stream of replayed letters, which orders equal times anew.
         kinds = [each.kind for each in dropwhile(lambda link: not link.fails, job.links)]
         self._avoids_ties = any(each in ALIGNED for each in dropwhile("idle".__ne__, kinds))
@@ -211,17 +212,24 @@ class Publishers:
         kind = self._job.links[0].kind
         is_wanted = self._chain.confirmed[kind] > 0
         self._world.counts["offered events after a widening"] += len(events) * is_wanted
+        self._programs.took_effect(Feature.OFFER, is_wanted)
         gate = first_gate(kind) + (1 if is_wanted or kind in UNGATED else UNWANTED)
         return [(time, group, gate) for time, group, _ in events]
 
-    def look_at_offer(self) -> None:
-        if self._job.offers and is_unserved(self._world.directory, LEFT, OFFERER):
-            self._world.counts["offers without a flow"] += 1
-
-    def _holds_no_watermark(self, own: Publisher) -> bool:
-        if own.name != OFFERER or self._chain.asked[self._job.links[0].kind]:
-            return False
-        return bool(self._world.counts["offers without a flow"])
+    def settle_offer(self) -> Script[None]:
+        """Its unwanted events would hold the watermarks below the first link. If the fabric can
+        tell that from its offer, the supplier stays silent; otherwise it is closed."""
+        for own in filter(self._offer, self.open):
+            kind, world = self._job.links[0].kind, self._world
+            if self._chain.confirmed[kind] or kind in UNGATED:
+                return
+            self._silent = own
+            if self._chain.asked[kind] or not is_outside(
+                world.directory, self._offer(own), LEFT, kind
+            ):
+                yield from self._close(own)
+            else:
+                world.counts["offers without a flow"] += 1
 
     def _open_lane(self, own: Publisher) -> Script[None]:
         def open(lanes: Lanes) -> Lane:
@@ -273,17 +281,15 @@ class Publishers:
 
     def close(self, step: Step) -> Script[None]:
         """One supplier of the first root stays."""
-        device = pick([each for each in self.all[1:] if each.root == LEFT], step.object)
-        if device and device.spooled:
-            device.spooled.closed = True
-            self._world.spools[device.host].wake()
-            return
-        others = [each.supplier for each in self.all[1:] if each.root == LEFT and each.supplier]
-        if (
-            (own := pick(others, step.object))
-            and is_ready(own.host)
-            and not (own.over or own.waits)
-        ):
+        others = [e for e in self.all[1:] if e.root == LEFT and (e.supplier or e.spooled)]
+        if own := pick(others, step.object):
+            yield from self._close(own)
+
+    def _close(self, publisher: Publisher) -> Script[None]:
+        if publisher.spooled:
+            publisher.spooled.closed = True
+            self._world.spools[publisher.host].wake()
+        elif (own := publisher.supplier) and is_ready(own.host) and not (own.over or own.waits):
             own.closed = True
             yield from self._programs.ask(own.host, CloseSupplier(LEFT, own.name))
 
@@ -303,7 +309,7 @@ class Publishers:
     def publish_last(self, numbers: range) -> None:
         """Events that all filters want, each in a window of its own. Those with negative numbers
         only precede the last events."""
-        for own in filterfalse(self._holds_no_watermark, self.open):
+        for own in (each for each in self.open if each is not self._silent):
             self._send(
                 own, [(LAST_TIME // UNIT + 10 * n + 4, 0, 0) for n in numbers], numbers.start >= 0
             )

@@ -12,6 +12,7 @@ from activebroker.directory.durability.copies import Copies
 from activebroker.directory.engine.move_plan import PlannedMove
 from activebroker.directory.engine.supplier_notices import UNSAVED
 from activebroker.directory.model.channels import Derived, inputs_of
+from activebroker.directory.model.offers import concerns
 from activebroker.directory.model.shared_objects import Home
 from activebroker.filters.shared import Replicas
 from activebroker.node.dataplane.stage.states import StageState
@@ -90,12 +91,12 @@ def served_by(hub: Node, outlet: int) -> list[str]:
     return list(dict.fromkeys(flow.inlet.node for flow in flows))
 
 
-def is_unserved(hub: Node, channel: str, supplier: str) -> bool:
-    """Whether no flow leaves a supplier, as the directory at `hub` knows."""
+def is_outside(hub: Node, offer: str, root: str, prefix: str) -> bool:
+    """Whether the directory at `hub` sees that an offer is nothing for a root's filter."""
     assert hub.directory is not None
-    graph = hub.directory.graph
-    outlets = graph.channels[channel].outlets.values()
-    return not any(list(graph.out_of(each.id)) for each in outlets if each.supplier == supplier)
+    made = (each for each in hub.directory.graph.channels.values() if isinstance(each, Derived))
+    heads = [each for each in made if each.parent.name == root and each.name.startswith(prefix)]
+    return bool(heads) and not any(concerns(offer, each) for each in heads)
 
 
 def suppliers_of(hub: Node, channel: str) -> set[str | None]:
