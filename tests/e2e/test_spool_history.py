@@ -15,7 +15,7 @@ from brokers_for_tests import PATIENCE, Plain, until
 
 import activebroker as ab
 from activebroker.core.errors import InvalidSubscription
-from activebroker.windows import Aggregate, Count, Tumbling
+from activebroker.windows import Aggregate, Count, Max, Tumbling
 
 EVER = datetime(2000, 1, 1, tzinfo=UTC)
 LONG, PAD = 3000, 10_000  # events and their bytes: more than the flows' credit holds
@@ -195,16 +195,39 @@ def test_windows_wait_for_a_device_that_is_away_and_for_a_members(site):
     site.publish("fan", 1001)
     site.kill("fan")
     window = Aggregate(Tumbling(100), time="n", n=Count())
-    counts = site.readings.derive(window, since=EVER).subscribe()
+    halves = Aggregate(Tumbling(100), time="n", partial=True, n=Count())
+    counts = site.readings.derive(halves, since=EVER, at="hub").subscribe()
     await_states(site.fabric, pump="answered", fan="away")
     site.start("fan")
     assert [receive(counts).content.n for _ in range(10)] == [200] * 10
     site.start("valve", key=token)
     site.publish("valve", 1001)
-    counts = site.readings.derive(window, since=EVER).subscribe()
+    counts = site.readings.derive(window, since=EVER, at="hub").subscribe()
     assert [receive(counts).content.n for _ in range(10)] == [300] * 10
     doubled = site.readings.map(lambda e: {"n": 2 * e["n"]} if e["n"] < 2 else None, since=EVER)
     assert Counter(take(doubled.subscribe(), 6)) == {0: 3, 2: 3}
+
+
+@pytest.mark.slow
+def test_a_full_window_holds_the_history_and_no_other_subscriber(site):
+    for name in ("fan", "pump"):
+        site.start(name)
+        site.publish(name, LONG + 1, PAD if name == "pump" else 2)
+    site.kill("fan")
+    other = site.readings.subscribe()
+    watermark = ab.Watermark(max_waiting=100)
+    window = Aggregate(Tumbling(100), time="n", watermark=watermark, n=Count(), last=Max("pad"))
+    counts = site.readings.derive(window, since=EVER, at="hub").subscribe()
+
+    def waiting():
+        return sum(e["waiting_events"] for e in site.fabric.status()["nodes"]["hub"]["stages"])
+
+    until(lambda: waiting() >= 100, "the window is full")
+    site.publish("pump", LONG + 2, 2, waits=False)
+    assert take(other, 1) == [LONG + 1]
+    await_states(site.fabric, pump="reading", fan="away")
+    site.start("fan")
+    assert [receive(counts).content.n for _ in range(LONG // 100)] == [200] * (LONG // 100)
 
 
 @pytest.mark.slow(ci=True)

@@ -131,6 +131,7 @@ class Readers:
             yield from self._open_in_zones()
         if switches:
             allowed = [combine(Property.SWITCH, *each.properties) for each in chain.links]
+            del allowed[chain.depth :]
             self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
         for number, narrow in enumerate(self._job.crowd):
             depth, name = narrow.depth % (chain.depth + 1), ""
