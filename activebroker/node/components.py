@@ -17,10 +17,10 @@ from activebroker.node.guard import Guard
 from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.peers import Peers
-from activebroker.node.links.reminders import Reminders
 from activebroker.node.moves import Moves
 from activebroker.node.multicast.carrier import Carrier
 from activebroker.node.orders import Orders
+from activebroker.node.reminders import Reminders
 from activebroker.node.routers import Routers
 from activebroker.protocol.specs import Member
 

@@ -76,10 +76,10 @@ from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
 from activebroker.node.links.forwarding import Forwarding
 from activebroker.node.links.peers import Peers
-from activebroker.node.links.reminders import Reminders
 from activebroker.node.moves import Moves
 from activebroker.node.multicast.carrier import Carrier
 from activebroker.node.orders import Orders
+from activebroker.node.reminders import Reminders
 from activebroker.node.requests import make_request, serve_call
 from activebroker.node.routers import Routers
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
@@ -502,6 +502,8 @@ class Node(Components):
     @property
     def active(self) -> bool:
         """Whether something is due by time alone, even without any peer."""
+        if self.reminders is not None and self.reminders.is_due:
+            return True
         return self.inlets.active or bool(self.plane.stages.recent) or self.stages.active
 
     def _time(self) -> float:

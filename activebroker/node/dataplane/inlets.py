@@ -447,7 +447,8 @@ class Inlets:
             return
         upto = of_suppliers(inlet.received, upto)  # a shared stream may have brought more
         for outlet, (node, subscriber) in inlet.sources.items():
-            self._plane.tell(node, Acknowledged(outlet, subscriber, upto, outlet in inlet.leaving))
+            if (leaves := outlet in inlet.leaving) or (upto and inlet.concerns(outlet, upto)):
+                self._plane.tell(node, Acknowledged(outlet, subscriber, upto, leaves))
         if inlet.leaving:
             inlet.leave(inlet.received)
 

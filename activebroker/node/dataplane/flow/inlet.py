@@ -83,6 +83,7 @@ class Inlet:
         self.sources: dict[int, tuple[str, str]] = {}
         # Those of them whose flow has ended, with what had come by then.
         self.leaving: dict[int, Offsets] = {}
+        self._own_flows: dict[int, InFlow] = {}  # by outlet: those of spools and sources
         self.direct = False  # fed by suppliers themselves, or by a log
         self.ends = False  # with its flow, though the channel continues
         self.had: Offsets = {}  # how far the subscription had come at the node before
@@ -190,6 +191,10 @@ class Inlet:
             self.leaving.pop(outlet, None)
         flow = self.flows[flow_id] = InFlow(flow_id, source, outlet, _EMPTY, supplier, recovers)
         flow.window, flow.elastic = window, elastic
+        if supplier is not None and begins is not None and not recovers:
+            if len(self._own_flows) > 2 * len(self.flows):
+                self._own_flows = {o: f for o, f in self._own_flows.items() if f.id in self.flows}
+            self._own_flows[outlet] = flow
         self.direct |= supplier is not None
         for earlier in after:
             if earlier in self._lost:
@@ -282,6 +287,12 @@ class Inlet:
         for flow_id in dropped:
             self._lose(flow_id)
         return self.received
+
+    def concerns(self, outlet: int, upto: Offsets) -> bool:
+        """Whether an outlet needs this acknowledgement. An idle device must not pay for those of
+        all other suppliers."""
+        flow = self._own_flows.get(outlet)
+        return flow is None or flow.id not in self.flows or flow.supplier in upto
 
     def leave(self, upto: Offsets) -> None:
         """Forget the outlets whose flow has ended, once all their events are acknowledged."""

@@ -382,6 +382,7 @@ class Checkpointer(Activity):
         told = [
             (node, outlet, subscriber, last.get(outlet, inputs), outlet in last)
             for outlet, (node, subscriber) in self._inlet.sources.items()
+            if outlet in last or self._inlet.concerns(outlet, inputs)
         ]
         self._inlet.leave(self._acknowledged)
         return told

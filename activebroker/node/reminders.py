@@ -9,7 +9,7 @@ from activebroker.protocol.messages import CountersChanged
 
 
 class Reminders:
-    """See `rosters.py`, and `directory/status/polls.py`."""
+    """See `links/rosters.py`, and `directory/status/polls.py`."""
 
     def __init__(self, plane: Plane, peers: Peers) -> None:
         self._plane, self._peers, self._context = plane, peers, plane.context
@@ -20,9 +20,13 @@ class Reminders:
         if self._reported is None:
             self._reported = self._work()
 
+    @property
+    def is_due(self) -> bool:
+        return self._reported is not None and self._reported != self._work()
+
     def tick(self) -> None:
         context, links = self._context, self._peers.links
-        if self._reported is not None and self._reported != self._work():
+        if self.is_due:
             self._reported = None
             context.send(context.directory, CountersChanged(), ())
         has_stranger = not all(link.is_adapted for link in links.values())
