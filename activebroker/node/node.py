@@ -18,7 +18,7 @@ from activebroker.directory.engine.context import Outside
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import EventType, TypeRegistry, describe
 from activebroker.matching import Chunk
-from activebroker.node import peer_loss, records_copy
+from activebroker.node import peer_loss, records_copy, timers
 from activebroker.node.announcements import Announcement, take_announcement
 from activebroker.node.components import Components
 from activebroker.node.context import Context
@@ -258,7 +258,10 @@ class Node(Components):
                 self.outlets.close(outlet, finished, keep)
             case TimerFired(key, cpu_seconds):
                 self.context.cpu_seconds = cpu_seconds
-                self._timer_fired(key)
+                if key == "tick":
+                    self._tick()
+                else:
+                    timers.fired(self, key)
             case _:
                 assert_never(input)
         self._settle()
@@ -427,33 +430,6 @@ class Node(Components):
 
     # --- time and loss ------------------------------------------------------------------------
 
-    def _timer_fired(self, key: Timer) -> None:
-        match key:
-            case "tick":
-                self._tick()
-            case "call", int(number):
-                self.calls.expired(number)
-            case "idle", int(number):
-                self.stages.idle(number)
-            case "log", int(number):
-                self.stages.tend_log(number)
-            case "watermark" | "batch", int(number):
-                self.plane.touch(number)
-            case "progress", int(number):
-                self.outlets.send_progress(number)
-            case "held", int(number):
-                self.outlets.hold_no_more(number)
-            case "blocks":
-                self.plane.blocks.sweep(() if self.directory is None else self.directory.blocks())
-            case "ahead", str(channel):
-                self.stages.holds.drop_ahead(channel)
-            case "awaited":
-                self.outlets.await_no_more()
-            case "departure":
-                self.departure.end()
-            case tuple() if self.directory is not None:
-                self.directory.timer_fired(key)
-
     def _tick(self) -> None:
         for peer in self.detector.lost():
             self._lose(peer)
@@ -502,8 +478,6 @@ class Node(Components):
     @property
     def active(self) -> bool:
         """Whether something is due by time alone, even without any peer."""
-        if self.reminders is not None and self.reminders.is_due:
-            return True
         return self.inlets.active or bool(self.plane.stages.recent) or self.stages.active
 
     def _time(self) -> float:

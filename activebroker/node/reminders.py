@@ -20,13 +20,9 @@ class Reminders:
         if self._reported is None:
             self._reported = self._work()
 
-    @property
-    def is_due(self) -> bool:
-        return self._reported is not None and self._reported != self._work()
-
     def tick(self) -> None:
         context, links = self._context, self._peers.links
-        if self.is_due:
+        if self._reported is not None and self._reported != self._work():
             self._reported = None
             context.send(context.directory, CountersChanged(), ())
         has_stranger = not all(link.is_adapted for link in links.values())

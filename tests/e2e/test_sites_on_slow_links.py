@@ -136,7 +136,7 @@ def test_a_supplier_whose_offer_does_not_overlap_sends_nothing(tmp_path):
         time.sleep(3)  # for the acknowledgements of that
         before = oslo.total, rome.total
         admin("events = readings.derive(is_roman, at='supplier', name='roman').subscribe()")
-        pump("publish(supplier, 'oslo', 0, 10, 5000), supplier.flush(acknowledged=True)")
+        pump("publish(supplier, 'oslo', 0, 10, 5000)")
         desk("publish(supplier, 'rome', 0, 10, 5000)")
         assert admin("take(events, 10, 'site', 'at')") == [["rome", at] for at in range(10)]
         print(f"bytes of oslo: {oslo.total - before[0]}, of rome: {rome.total - before[1]}")

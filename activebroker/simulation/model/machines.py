@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator, Mapping
 
 from activebroker.core.errors import Cause
-from activebroker.core.timeouts import LOST_AFTER
+from activebroker.core.timeouts import HEARTBEAT, LOST_AFTER
 from activebroker.directory.directory import Directory
 from activebroker.directory.durability.copies import Copies
 from activebroker.directory.engine.move_plan import PlannedMove
@@ -80,7 +80,8 @@ def idle_ticks(node: Node, now: float) -> int:
     for link in node.peers.links.values():
         if (nearest := link.due) < now:
             return 0
-        due = min(due, nearest, link.heard_at + LOST_AFTER)
+        # Only frames make a host look again, so a long heartbeat must not put the tick off.
+        due = min(due, nearest, link.lost_at(True), now + HEARTBEAT)
     return 0 if due is math.inf else max(0, int(max(0.0, due - now) / TICK) - 1)
 
 

@@ -1,0 +1,32 @@
+"""Which component of a node a timer is for."""
+
+from __future__ import annotations
+
+from activebroker.node.components import Components
+from activebroker.protocol.timers import Timer
+
+
+def fired(node: Components, key: Timer) -> None:
+    match key:
+        case "call", int(number):
+            node.calls.expired(number)
+        case "idle", int(number):
+            node.stages.idle(number)
+        case "log", int(number):
+            node.stages.tend_log(number)
+        case "watermark" | "batch", int(number):
+            node.plane.touch(number)
+        case "progress", int(number):
+            node.outlets.send_progress(number)
+        case "held", int(number):
+            node.outlets.hold_no_more(number)
+        case "blocks":
+            node.plane.blocks.sweep(() if node.directory is None else node.directory.blocks())
+        case "ahead", str(channel):
+            node.stages.holds.drop_ahead(channel)
+        case "awaited":
+            node.outlets.await_no_more()
+        case "departure":
+            node.departure.end()
+        case tuple() if node.directory is not None:
+            node.directory.timer_fired(key)
