@@ -31,7 +31,7 @@ PING_TIMEOUT = 3.0  # for one answer to `activebroker ping`
 # Failure detection
 HEARTBEAT, LONGEST_HEARTBEAT = 1.0, 3600.0  # between the frames of an idle link: default, bound
 OVERDUE_TIMEOUT = 30.0  # with a longer heartbeat: for one that is due, or for an acknowledgement
-DISTANT_TIMEOUT = 5.0  # at least, for an answer over a link that may be slow
+DISTANT_TIMEOUT = 5.0  # for a report, or a late heartbeat, over a link that may be slow
 LOST_AFTER = 10.0  # of silence before a peer is declared dead
 QUIET_AFTER = 1.5  # of silence before a peer is probed; more than a heartbeat interval
 MAJORITY_TIMEOUT = 600.0  # that a voter waits for a majority
@@ -42,6 +42,7 @@ HELPER_TIMEOUT = 60.0  # for a live helper broker to return a portion of work
 
 # The directory's orders
 ORDER_TIMEOUT = 10.0  # for a node to carry out an order
+DISTANT_ORDER_TIMEOUT = 3 * ORDER_TIMEOUT  # over a link that may be slow, while the node is heard
 PUSHDOWN_TIMEOUT = 2 * ORDER_TIMEOUT  # for a new predicate; by then a silent node is declared dead
 SOURCE_RESTART_TIMEOUT = 3 * ORDER_TIMEOUT  # before a source that has not stopped is started again
 LOG_LAST_WRITE_TIMEOUT = 6 * ORDER_TIMEOUT  # for a closed log to store what it was sent

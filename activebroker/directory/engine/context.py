@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
-from activebroker.core.timeouts import ORDER_TIMEOUT
+from activebroker.core.timeouts import DISTANT_ORDER_TIMEOUT, ORDER_TIMEOUT
 from activebroker.directory.model.channels import Derived, Made, Relay
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet
@@ -125,6 +125,8 @@ class Context:
         """Ask a member; `done` gets an error if the node is not a member."""
         if node in self.members:
             self.reports.pop(node, None)
+            if patience == ORDER_TIMEOUT and self.members[node].is_distant:
+                patience = DISTANT_ORDER_TIMEOUT
             self.outside.call(node, body, patience, done)
         else:
             done(

@@ -187,6 +187,8 @@ class Peers:
         """Part of a frame has come from a peer."""
         if (link := self.links.get(peer)) is not None:
             link.heard(now)
+            if link.heartbeat > HEARTBEAT:  # the peer's request for an answer is behind that frame
+                self.greet_soon(peer)
 
     def hung_up(self, peer: str) -> None:
         """The connection to a peer has ended: it is quiet until it is heard again."""
