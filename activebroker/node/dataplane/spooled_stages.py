@@ -59,6 +59,12 @@ class SpooledStages(dict[int, _Spooled]):
     def add(self, spec: StageSpec) -> _Spooled:
         return self.setdefault(spec.id, _Spooled(spec.spooled, spec.recovers))
 
+    def remove(self, id: int) -> None:
+        """The stage of a closed channel may have outlasted the order to `prune`."""
+        own, inlet = self.pop(id, None), self._plane.inlets.get(id)
+        if own is not None and own.whole is not None and inlet is not None and inlet.closing:
+            self._context.effects.append(UseSpool(0, own.key, keeps=frozenset()))
+
     def prune(self, order: PruneSpool) -> None:
         keeps = frozenset([*order.keeps, *(each.key for each in self.values())])
         self._context.effects.append(UseSpool(0, order.prefix, keeps=keeps))

@@ -163,7 +163,7 @@ class Stages:
         """Drop a stage; its outlet still sends what it has for its flows. `goes_on`: the filter
         continues elsewhere. Without `unloads`, the caller has the driver drop the filter."""
         self._plane.stopped.pop(id, None)
-        self.spooled.pop(id, None)
+        self.spooled.remove(id)
         if (stage := self._plane.stages.pop(id)) is None:
             return
         self._plane.awake.pop(id, None)
