@@ -279,7 +279,7 @@ class Orders:
             case ReportBehind():
                 return self._stages.behind(order)
             case HoldSupplier():
-                self._outlets.hold(order)
+                self._outlets.holds.hold(order)
             case Warn(text):
                 log.warning("%s", text)
             case CloseInlet(inlet, flows, reached):

@@ -215,8 +215,7 @@ def test_a_full_window_holds_the_history_and_no_other_subscriber(site):
         site.publish(name, LONG + 1, PAD if name == "pump" else 2)
     site.kill("fan")
     other = site.readings.subscribe()
-    watermark = ab.Watermark(max_waiting=100)
-    window = Aggregate(Tumbling(100), time="n", watermark=watermark, n=Count(), last=Max("pad"))
+    window = Aggregate(Tumbling(100), time="n", max_waiting=PAD, n=Count(), last=Max("pad"))
     counts = site.readings.derive(window, since=EVER, at="hub").subscribe()
 
     def waiting():

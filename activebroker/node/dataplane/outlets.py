@@ -6,7 +6,6 @@ put on a link.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
@@ -14,7 +13,7 @@ from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
 from activebroker.core.limits import FLOW_CREDIT_BYTES
-from activebroker.core.timeouts import PROGRESS_INTERVAL, SUPPLIER_HOLD_TIMEOUT
+from activebroker.core.timeouts import PROGRESS_INTERVAL
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import COUNTED, Chunk, Interest
 from activebroker.matching.rights import redacted
@@ -24,6 +23,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import Shipment, with_counts
 from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.dataplane.flow.subscribers import Item, OutFlow
+from activebroker.node.dataplane.holds import Holds
 from activebroker.node.dataplane.plane import Arrival, Plane, SharedArrival
 from activebroker.node.dataplane.stream_sender import Draft, StreamSender
 from activebroker.node.effects import CancelTimer, EndSupplier, RequiredLog, ResumeOutlet, SetTimer
@@ -48,9 +48,6 @@ from activebroker.protocol.roles import (
 )
 from activebroker.protocol.specs import NOWHERE, UNPLACED, FlowSpec, Offset, Offsets, later
 from activebroker.protocol.stage_spec import StageSpec
-from activebroker.protocol.watermarks import HoldSupplier
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +73,7 @@ class Outlets:
         self.blocked: dict[int, None] = {}  # supplier outlets that were not ready
         self.blocked_since: dict[int, float] = {}
         self._progressing: set[int] = set()  # outlets whose progress has a timer
-        self._warned: set[int] = set()  # and those that a filter has held
+        self.holds = Holds(plane)
         self.syncs = Syncs(plane)
         self.streams = StreamSender(plane, self._ship)
 
@@ -356,27 +353,6 @@ class Outlets:
         if (outlet := self._touched(outlet_id)) is not None:
             outlet.send_progress()
 
-    def hold(self, order: HoldSupplier) -> None:
-        if (outlet := self._touched(order.outlet)) is None:
-            return
-        if isinstance(outlet, SpoolOutlet) and outlet.hold_history(order):
-            self._context.effects.append(SetTimer(("held", outlet.id), SUPPLIER_HOLD_TIMEOUT))
-            return
-        if not order.reason:
-            outlet.held.pop(order.channel, None)
-            return
-        if outlet.id not in self._warned:
-            self._warned.add(outlet.id)
-            what = "supplier %r of channel %r has to wait: %s"
-            log.warning(what, outlet.supplier, outlet.channel, order.reason)
-        outlet.held[order.channel] = order.reason
-        self._wait_if_blocked(outlet)
-        self._context.effects.append(SetTimer(("held", outlet.id), SUPPLIER_HOLD_TIMEOUT))
-
-    def hold_no_more(self, outlet_id: int) -> None:
-        if (outlet := self._touched(outlet_id)) is not None:
-            outlet.release()
-
     def read(self, outlet_id: int, chunk: Chunk | None, seq: int) -> None:
         """See `RecordsRead`."""
         if chunk is not None:
@@ -497,9 +473,7 @@ class Outlets:
         self._unblock(outlet)
         outlet.totals.suppliers -= outlet.supplier is not None
         self._plane.accounts.close(outlet.totals, self._context.now)
-        if id in self._warned:
-            self._warned.remove(id)
-            self._context.effects.append(CancelTimer(("held", id)))
+        self.holds.remove(id)
         if id in self._progressing:
             self._progressing.remove(id)
             self._context.effects.append(CancelTimer(("progress", id)))

@@ -184,7 +184,7 @@ class Readers:
         """To any channel of the chain; with a `choice`, to a log from its beginning."""
         depth = step.object % (self._job.live + 1)
         if self._job.fields and step.place % 4:  # where the fewest fields pass
-            depth = sum(each.kind in IN_STEP for each in self._job.links) or depth
+            depth = sum(each.kind in IN_STEP for each in self._job.links[: self._job.live]) or depth
         is_past = bool(step.choice) and self._chain.name_at(depth) == "log"
         host = SINK_NAMES[step.host % self._world.options.sinks]
         since = Since(0) if is_past else None
