@@ -41,8 +41,8 @@ from activebroker.directory.model.spools import is_at_suppliers
 from activebroker.directory.placement.rescaling import rescaled
 from activebroker.directory.placement.state_precopy import copy_ahead
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
+from activebroker.directory.recovery.relay_removal import RelayRemoval
 from activebroker.directory.recovery.teardown import Teardown
-from activebroker.directory.relays.removal import RelayRemoval
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Move, Offload
 from activebroker.protocol.specs import SINK, of_suppliers

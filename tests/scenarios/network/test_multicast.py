@@ -151,7 +151,7 @@ def join(scene: Scene, name: str, zone: str, via: str, heartbeat: float) -> None
     scene.net.run_until(lambda: host.joined)
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("heartbeat", [1.0, 20.0])
 @pytest.mark.parametrize("is_derived", [True, False])
 def test_one_copy_leaves_a_site_and_one_enters_another(is_derived: bool, heartbeat: float) -> None:

@@ -6,7 +6,7 @@ import pytest
 from scene_for_tests import FOUND_LOST, Scene
 
 from activebroker.core.errors import InvalidOption
-from activebroker.directory.relays.removal import IDLE_AFTER
+from activebroker.directory.recovery.relay_removal import IDLE_AFTER
 from activebroker.simulation.model.filters import Count
 
 
