@@ -125,7 +125,8 @@ class Context:
         """Ask a member; `done` gets an error if the node is not a member."""
         if node in self.members:
             self.reports.pop(node, None)
-            if patience == ORDER_TIMEOUT and self.members[node].is_distant:
+            member = self.members[node]
+            if patience == ORDER_TIMEOUT and (member.is_distant or member.spool):
                 patience = DISTANT_ORDER_TIMEOUT
             self.outside.call(node, body, patience, done)
         else:
