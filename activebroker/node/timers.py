@@ -19,7 +19,7 @@ def fired(node: Components, key: Timer) -> None:
         case "progress", int(number):
             node.outlets.send_progress(number)
         case "held", int(number):
-            node.outlets.hold_no_more(number)
+            node.outlets.holds.expire(number)
         case "blocks":
             node.plane.blocks.sweep(() if node.directory is None else node.directory.blocks())
         case "ahead", str(channel):

@@ -142,7 +142,7 @@ class Allowance:
             case Cause.CANNOT_LOAD | Cause.REFUSED if node in world.refusing:
                 return Excuse.CANNOT_LOAD
             case Cause.NO_LOG if self._world.era and self._world.spools:  # no device is back yet
-                return self.use(Excuse.STATE_LOST)
+                return Excuse.STATE_LOST
             case Cause.NO_LOG if self._lost_its_log(str(error.details.get("channel"))):
                 return Excuse.MISTAKE
             case Cause.REFUSED if self._read_damage(str(error.details.get("channel"))):
