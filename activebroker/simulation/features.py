@@ -122,7 +122,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.PROJECTED: 0.25,
     F.EXACT_TRANSFORM: 0.12,
     F.PUSHDOWN: 0.25,
-    F.HISTORY: 0.0,
+    F.HISTORY: 0.07,
     F.SPOOL: 0.2,
     F.FULL_SPOOL: 0.12,
     F.OFFER: 0.15,

@@ -14,7 +14,7 @@ import pytest
 from brokers_for_tests import PATIENCE, Plain, until
 
 import activebroker as ab
-from activebroker.core.errors import InvalidSubscription
+from activebroker.core.errors import InvalidSubscription, MoveRefused
 from activebroker.windows import Aggregate, Count, Max, Tumbling
 
 EVER = datetime(2000, 1, 1, tzinfo=UTC)
@@ -146,6 +146,9 @@ def test_a_fault_in_the_middle_of_the_history(site, kind, at, fault):
         moved = None
         if fault == "device":
             site.kill("pump")
+            if (kind, at) == ("stateful", "supplier"):
+                with pytest.raises(MoveRefused, match="'pump'"):
+                    channel.move("hub")
             site.start("pump")
         elif fault == "hub":
             os.kill(site.hub.pid("hub"), signal.SIGKILL)

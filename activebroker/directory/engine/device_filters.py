@@ -66,7 +66,7 @@ def absent(context: Context, channel: Derived) -> list[str]:
     began = root.subscribers.get(top.name, {})
     running = devices_at(root, (context.members.get(e.node) for e in channel.stages.values()))
     away = (name for name in root.devices if name not in running)
-    return [n for n in away if top.definition.replay or _is_current(root, n, began)]
+    return [n for n in away if _is_current(root, n, began)]
 
 
 def check_leaving(context: Context, channel: Derived) -> None:

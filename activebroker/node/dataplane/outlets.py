@@ -215,8 +215,8 @@ class Outlets:
             finished = error is not None or spec.supplier is not None
             end = FlowEnded(spec.id, spec.inlet, finished, error)
             self._carry(OutFlow(spec), end)
-        if spec.log is not None:
-            return {}  # the subscriber begins before
+        if spec.log is not None:  # the subscriber begins before
+            return {outlet.supplier: (outlet.stream, 0)} if isinstance(outlet, SpoolOutlet) else {}
         if isinstance(outlet, LogOutlet):
             return (before or dict(BEGUN)) if outlet.opened else {}
         if earlier is not None and spec.supplier is not None:
