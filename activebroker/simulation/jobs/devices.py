@@ -52,6 +52,8 @@ class _Draw:
 
     def spools(self) -> None:
         pick, options = self._rng.choice, self.options
+        if self._has(F.EVENT_TIME) and pick((False, True, True)):  # one goes on without the other
+            options, self.job = replace(options, sources=2), replace(self.job, suppliers=2)
         hosts = SOURCE_NAMES[: pick((1, options.sources, options.sources))]
         hosts = SOURCE_NAMES[: options.sources] if self._has(F.HISTORY) else hosts
         self.options = replace(options, spools=(*hosts, *[MEMBERS_HOST] * options.members))
