@@ -70,6 +70,7 @@ class TableHistory:
     rows: list[Reading] = field(default_factory=list)
     synced: int = 0  # the latest version that is surely in effect
     host: str = ""  # of its supplier; empty for a source
+    refill: range = range(0)  # the versions in which a new supplier has yet to replace lost rows
 
     def versions(self, time: int | None) -> Iterator[dict[int, int]]:
         """Of each version as of a time, the number of each key's row; 0 for none."""
@@ -82,6 +83,8 @@ class TableHistory:
     def showing(self, seen: int, time: int | None) -> list[int]:
         """The versions in which `rows_in` returns this."""
         rows = {key: seen // BASE**place % BASE for place, key in enumerate(KEYS[::-1])}
+        if max(rows.values()) in self.refill:
+            return list(range(max(rows.values()), len(self.rows) + 1))
         return [
             n for n, numbers in enumerate(self.versions(time)) if rows.items() <= numbers.items()
         ]

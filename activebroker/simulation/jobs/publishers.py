@@ -238,6 +238,8 @@ class Publishers:
 
         def killed(count: int) -> None:
             del own.rows[count:]
+            for consumer in self._programs.users.consumers:
+                consumer.strangers.add(own.name)
 
         spool = self._world.spools[own.host]
         spool.options = replace(spool.options, max_bytes=self._job.spool_bytes)

@@ -85,6 +85,9 @@ class TableOwner:
             outlet = yield from self._programs.insist(OpenSupplier(CHANGES, name, ""), self._home)
             host = self._world.hosts[self._home]
             supply = host.open_supply(outlet, lambda batch: None)
+            if self._supplier is not None:
+                first = len(self._history.rows) + 1
+                self._history.refill = range(first, first + len(KEYS) - 1)
             self._supplier, self._sent = Supplier(root, name, host, outlet, supply), 0
             self._programs.users.suppliers.append(self._supplier)
             self._history.host = self._home
