@@ -150,18 +150,11 @@ class ZeroMQTransport:
             self._codecs.pop(peer, None)
             line = None
         # A peer that cannot be dialled, as behind a NAT, is reached by its own connection.
-        if line is not None and not (line.is_late and peer in self._dialled_by):
+        if (line is None or line.is_late) and self._answer(peer, frames):
+            return
+        if line is not None:
             codec = self._codecs.get(peer) or self._new_codec(peer, host_of(line.address))
             self._dialler.send(line, self._messages(codec, frames))
-        elif self._router is not None and peer in self._dialled_by:
-            codec = self._codecs.get(peer) or self._new_codec(peer, self._hosts[peer])
-            for message in self._messages(codec, frames):
-                if not self._send(self._router, [self._routing_ids[peer], *message]):
-                    # Its id stays when it reconnects, and it may not speak for a long heartbeat.
-                    self._dialled_by[peer] = -1
-                    if address is not None:
-                        del self._dialled_by[peer], self._routing_ids[peer]
-                    return
         elif address is not None and self._dial(peer, address):
             self.transmit(peer, address, frames)
 
@@ -243,6 +236,19 @@ class ZeroMQTransport:
         needs_tcp = self.identities.is_invited or self._compression
         if not needs_tcp and (path := own_socket(self._key, self.address)):
             self._unix.listen(path)
+
+    def _answer(self, peer: str, frames: Sequence[Outgoing]) -> bool:
+        """Send by the peer's own connection; False if it has none now. Its id outlives a reset,
+        after which it may not speak for a long heartbeat."""
+        if self._router is None or peer not in self._routing_ids:
+            return False
+        codec = self._codecs.get(peer) or self._new_codec(peer, self._hosts[peer])
+        for message in self._messages(codec, frames):
+            if not self._send(self._router, [self._routing_ids[peer], *message]):
+                self._dialled_by.pop(peer, None)
+                del self._codecs[peer]  # its history has a message that never left
+                return False
+        return True
 
     def _cut(self, descriptor: int) -> None:
         if not self._unix.cut(descriptor) and self._gate is not None:

@@ -145,6 +145,25 @@ def test_a_supplier_whose_offer_does_not_overlap_sends_nothing(tmp_path):
         assert [each["node"] for each in admin(CHANNEL("roman"))["stages"]] == ["desk"]
 
 
+def test_devices_with_a_long_heartbeat_outlive_a_reset_and_restarts(tmp_path):
+    with running(tmp_path, "oslo", options=["--heartbeat", "600"]) as world:
+        admin = world.join("hub", "admin")
+        admin(f"events = readings.log({str(tmp_path / 'readings')!r}, at='hub').subscribe(since=0)")
+        devices = world.device("pump", "pump"), world.device("rome", "buoy", heartbeat=600)
+        await_suppliers(admin, 2)
+        time.sleep(5)
+        for uplink in world.uplinks.values():
+            uplink.reset()
+        admin("readings.subscribe().close()")  # orders for devices that have no reason to speak
+        assert not world.losses()
+        for at, broker in enumerate(("oslo", "hub")):
+            world.brokers[broker].kill()
+            world.start(broker)
+            for device in devices:
+                device(f"publish(supplier, '', {at}, {at + 1})")
+            assert admin("take(events, 2, 'at')") == [[at], [at]]
+
+
 @pytest.mark.parametrize("broker", ["oslo", "hub"], ids=["by a gateway", "directly"])
 def test_backlogs_leave_room_for_heartbeats_and_orders(tmp_path, broker):
     with running(tmp_path, *{broker} - {"hub"}) as world:

@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 import activebroker as ab
 from activebroker.core.compression import compress, decompress, shuffle, unshuffle, zstd
@@ -15,9 +16,12 @@ from activebroker.fabric.broker.startup import serve
 from activebroker.node.registrar.messages import ToRegistrar, seal
 from activebroker.protocol.flows import Events, FlowEnded
 from activebroker.protocol.frame import PROTOCOL_VERSION, Frame, encode
-from activebroker.protocol.messages import Heard
+from activebroker.protocol.messages import Call, Heard
+from activebroker.protocol.orders import Deploy
 from activebroker.protocol.specs import Member
+from activebroker.protocol.stage_spec import InputSpec, StageSpec
 from activebroker.protocol.status import Traffic
+from activebroker.simulation.model.filters import Count, envelope_of
 from activebroker.transport import ZeroMQTransport, generate_key, zeromq
 from activebroker.transport.codec import FIRST_SLOT, FRESH, HEADER, HISTORY, LARGE, SLOTS, Codec
 from activebroker.transport.contexts import context_of
@@ -121,6 +125,18 @@ def test_only_routine_control_frames_are_compressed():
     routine, other = head_of(Heard()), head_of(FlowEnded(1, 1))
     assert context_of(routine, "a") == context_of(letter(routine), "a") is not None
     assert context_of(other, "a") is context_of(letter(routine, other), "a") is None
+
+
+def test_a_filter_is_compressed_only_with_its_own_copies(make):
+    def deploy(signature, **more):
+        envelope = replace(envelope_of(Count), body=code, signature=signature)
+        return head_of(Call(1, Deploy(StageSpec(1, "x", "python", envelope, "a", **more)))), []
+
+    a, b, code = make("a", True), make("b", None), random.Random(1).randbytes(3 * HISTORY)
+    assert cost(a, b, deploy(b"one")) > len(code)
+    assert cost(a, b, deploy(b"other")) > len(code)
+    assert cost(a, b, deploy(b"one", stream=2)) < 100
+    assert context_of(deploy(b"one", input=InputSpec(suppliers={"guess": 1}))[0], "a") is None
 
 
 def test_lost_and_repeated_messages_never_garble_others_and_memory_is_bounded():
