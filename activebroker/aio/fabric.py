@@ -10,13 +10,18 @@ import activebroker.fabric as blocking
 from activebroker.aio.blocking_calls import Calls
 from activebroker.aio.channel import Channel
 from activebroker.aio.connectors import handle_of
+from activebroker.aio.subscription import Subscription
 from activebroker.aio.table import TableHandle
 from activebroker.aio.wrapper import CloseableWrapper, Opening, awaited, making, opening
+from activebroker.events import Event
+from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.requests.since import Since
 from activebroker.fabric.table_handle import Key
 from activebroker.fabric.type_hints import Record
 from activebroker.protocol.specs import Ordering
+from activebroker.runtime import Gap, WhenSlow
 from activebroker.spark import SparkPlace
+from predicate_extract import Predicate
 
 P = ParamSpec("P")
 
@@ -87,6 +92,42 @@ class Fabric(CloseableWrapper[blocking.Fabric]):
     else:
         table = making(blocking.Fabric.table, TableHandle)
         channel = making(blocking.Fabric.channel, Channel)
+
+    def subscribe(
+        self,
+        pattern: str,
+        callback: Callable[[Event], object] | None = None,
+        *,
+        type: Any,
+        where: Predicate | str | None = None,
+        fields: Sequence[str] | None = None,
+        timeout: float | None = None,
+        when_slow: WhenSlow = "block",
+        keep: int = 10_000,
+        patience: float = 10.0,
+        on_gap: Callable[[Gap], object] | None = None,
+    ) -> Opening[Subscription[Any]]:
+        """Subscribe across channels, as `activebroker.Fabric.subscribe` does."""
+        if callback is not None:
+            check_callback(callback, awaited=True)
+        subscribing = functools.partial(
+            self.sync.subscribe,
+            pattern,
+            type=type,
+            where=where,
+            fields=fields,
+            timeout=timeout,
+            when_slow=when_slow,
+            keep=keep,
+            patience=patience,
+            on_gap=on_gap,
+        )
+
+        async def make() -> Subscription[Any]:
+            made = await self._calls.run(subscribing, undo=lambda made: made.close())
+            return Subscription(made, self._calls, callback)
+
+        return Opening(make)
 
     async def derive(
         self,

@@ -45,6 +45,7 @@ from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.switches import switch
 from activebroker.directory.handlers.watermarks import Watermarks
+from activebroker.directory.handlers.wildcards import Wildcards
 from activebroker.directory.logs.consumer_groups import Groups
 from activebroker.directory.logs.histories import answered
 from activebroker.directory.logs.numbered_batches import begin_batch, end_batch
@@ -112,6 +113,7 @@ from activebroker.protocol.requests import (
     ReportStatus,
     StartReplay,
     Subscribe,
+    SubscribeAcross,
     SwitchChannel,
     TellStory,
     Unsubscribe,
@@ -164,6 +166,7 @@ class Directory:
         )
         self._derivations = Derivations(context, wiring, teardown, placement, self._leases)
         self._channels = Channels(context, wiring, teardown, placement, self._derivations, routing)
+        self._wildcards = Wildcards(context, self._channels, self._submit)
         self.copies = None if stored is None else Copies(context, stored.head, self._tell_members)
         self._membership = Membership(context, queue, teardown, self._leases, routing, self.copies)
         self._resumption = Resumption(
@@ -222,6 +225,10 @@ class Directory:
                 done(listing(self.context, body, self._permissions.limited(caller)), None)
             case Attach():
                 self._router_change.attach(body, self._whole, done)
+            case SubscribeAcross():
+                self._wildcards.subscribe(body, done)
+            case Unsubscribe(_, inlet) if self._wildcards.has(caller, inlet):
+                self._wildcards.unsubscribe(caller, inlet, done)
             case TellStory(channel):
                 self._stories.tell(channel, done)
             case ReadShared(channel):
@@ -264,8 +271,10 @@ class Directory:
         done = self._groups.reporting(self._connectors.reporting(done))
         report(self.context, rows, self._stories, done, lacks, clients, data)
 
-    def _submit(self, body: ChangeRequest, done: Done, caller: str) -> None:
-        change = self._permissions.guarded(caller, body, self._change(body))
+    def _submit(
+        self, body: ChangeRequest, done: Done, caller: str, change: Change[object] | None = None
+    ) -> None:
+        change = self._permissions.guarded(caller, body, change or self._change(body))
         if isinstance(body, Subscribe | Derive | Reconfigure | SwitchChannel):
             done = self._sources.after_demand(body.channel, done)
         if self.copies is not None:
@@ -298,7 +307,7 @@ class Directory:
             case AwaitResumed():
                 return self._wiring.tidy(())
             case OpenChannel():
-                return self._channels.open(body)
+                return self._wildcards.open(body)
             case CloseChannel():
                 return self._channels.close(body)
             case OpenSupplier():
@@ -363,10 +372,8 @@ class Directory:
             case "lease", "":
                 self._leases.review_all()
             case "lease", str(name):
-                end, obstacle = (
-                    self._derivations.end_unheld(name),
-                    self._obstacle(CloseChannel(name)),
-                )
+                end = self._derivations.end_unheld(name)
+                obstacle = self._obstacle(CloseChannel(name))
                 self._queue.submit(end, lambda result, error: None, obstacle, math.inf)
             case "returned", str(name):
                 self._queue.submit(self._wiring.await_no_more(name), lambda result, error: None)
@@ -430,11 +437,7 @@ class Directory:
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
         return partial(self._obstacles.of, body)
 
-    def told(
-        self,
-        source: str,
-        body: ToDirectory,
-    ) -> None:
+    def told(self, source: str, body: ToDirectory) -> None:
         """Take news from a node. One that has left continues for a while, and its filters are
         elsewhere by then."""
         if source not in self.members or not self._counts(source, body):

@@ -133,6 +133,11 @@ class Batch:
         """The `position` of each event, if a subscription has read them through a log."""
         return None
 
+    @property
+    def channel(self) -> str | None:
+        """The name of its channel if it comes from `fabric.subscribe`, otherwise None."""
+        return None
+
     def contents(self) -> list[Any]:
         """Build the content objects; numpy arrays in them are read-only views of this batch.
 

@@ -54,13 +54,14 @@ class Event(Erased[T_co]):
 
     @property
     def channel(self) -> str:
-        """The name of the parent channel that the event came from.
+        """The name of the channel that the event came from.
 
-        Raises AttributeError, except in a filter with several parents.
+        Raises AttributeError, except in a filter with several parents and from `fabric.subscribe`.
         """
         raise AttributeError(
-            "event.channel exists only in a filter with several parents. Downstream of such a "
-            "filter, event.supplier begins with the parent's name."
+            "event.channel exists only in a filter with several parents, and from "
+            "fabric.subscribe(). Downstream of such a filter, "
+            "event.supplier begins with the parent's name."
         )
 
     @property
@@ -89,3 +90,27 @@ class Event(Erased[T_co]):
             f"Event({self.content!r}, type={self.type!r}, supplier={self.supplier!r}, "
             f"seq={self.seq}, time={self.time}{', tombstone=True' if self.tombstone else ''})"
         )
+
+
+class ParentsEvent(Event):
+    """An event as a filter with several parents, or a subscription across channels, sees it."""
+
+    __slots__ = ("_channel",)
+
+    def __init__(self, event: Event, channel: str, supplier: str, content: Any) -> None:
+        super().__init__(content, event.type, supplier, event.seq, event.time, event.tombstone)
+        self._channel = channel
+
+    @property
+    def channel(self) -> str:
+        return self._channel
+
+    def replace(self, content: Any, *, tombstone: bool | None = None) -> Event:
+        event = ParentsEvent(self, self._channel, self.supplier, content)
+        if tombstone is not None:
+            event.tombstone = tombstone
+        return event
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        header = Event(None, *self._header())
+        return ParentsEvent, (header, self._channel, self.supplier, self.content)

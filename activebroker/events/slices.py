@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.events.batch import Batch, concat
+from activebroker.events.channel_batch import ChannelBatch
 from activebroker.events.columns.sizes import sizes
 from activebroker.events.positioned import PositionedBatch
 from activebroker.events.small_batch import Ints, SmallBatch, chained, lengths, listed
@@ -33,6 +34,8 @@ def pieces(batch: Batch) -> list[Batch]:
         return [batch]
     if isinstance(batch, PositionedBatch):
         return batch.cut_like(pieces(batch.plain))
+    if isinstance(batch, ChannelBatch):
+        return [ChannelBatch(each, batch.channel) for each in pieces(batch.plain)]
     if isinstance(batch, SmallBatch) or (lists := listed(batch)) is None:
         step = 4 * PIECE  # each is decoded by itself
     else:
@@ -42,6 +45,8 @@ def pieces(batch: Batch) -> list[Batch]:
 
 def joined(parts: Sequence[Batch]) -> Batch:
     """The pieces of a batch as one, with their positions if they have any."""
+    if len(parts) > 1 and isinstance(parts[0], ChannelBatch):
+        return ChannelBatch(concat(parts), parts[0].channel)
     if len(parts) == 1 or not isinstance(parts[0], PositionedBatch):
         return concat(parts)
     positions = [each.positions for each in parts if isinstance(each, PositionedBatch)]

@@ -40,6 +40,7 @@ from activebroker.fabric.session.spooled_membership import membership_of
 from activebroker.fabric.shutdown import Closeable
 from activebroker.fabric.stream_join import derive_from
 from activebroker.fabric.type_hints import Record
+from activebroker.fabric.wildcards import WildcardSubscriber
 from activebroker.filters.shipping.system_envelopes import pack_sequencer
 from activebroker.protocol.members import Revoke
 from activebroker.protocol.requests import OpenChannel, TellStory
@@ -56,7 +57,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 
-class Fabric(TableLoader, Closeable, Bound):
+class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
     """The connected brokers and processes. Use it as a context manager, or call `close`.
 
     `Fabric()` is embedded: all of it runs in this process, without sockets or servers.

@@ -31,7 +31,7 @@ SAMPLES = 10  # rows of a batch that are shown if they cannot be decoded
 class Subscription(Closeable, Bound, Generic[T_co]):
     """A consumer's position in a channel; `Subscription[T]` yields `Event[T]`.
 
-    Get it from `channel.subscribe()`.
+    Get it from `channel.subscribe()` or `fabric.subscribe()`.
 
     Iterate over events, or over `batches()`, with `for` or `async for`. The subscription remembers
     its place: an iteration that is stopped, cancelled or timed out loses no event, and the next
@@ -205,8 +205,9 @@ class Subscription(Closeable, Bound, Generic[T_co]):
         return f"<subscription to {self.channel!r}>"
 
     def _lost(self, batch: Batch, rows: list[Unreadable]) -> None:
+        channel = batch.channel or self.channel
         samples = tuple(
-            Failure.of(row.error, self.channel, "", batch.supplier, row.seq, row.content)
+            Failure.of(row.error, channel, "", batch.supplier, row.seq, row.content)
             for row in rows[:SAMPLES]
         )
         self.errors.add(len(rows), samples)
@@ -215,7 +216,7 @@ class Subscription(Closeable, Bound, Generic[T_co]):
             "process (%s)",
             len(rows),
             batch.supplier,
-            self.channel,
+            channel,
             rows[0].reason,
         )
 

@@ -91,6 +91,14 @@ class SwitchSubscription(Struct, frozen=True):
     inlet: int
 
 
+class ExtendSubscription(Struct, frozen=True):
+    """The subscription across channels at the inlet `whole` also takes the events of `inlet`."""
+
+    whole: int
+    inlet: int
+    channel: str
+
+
 class EndSubscription(Struct, frozen=True):
     """Nothing more will come; `error` says why, if that is not the end of the channel."""
 
@@ -382,6 +390,7 @@ Effect = (
     | DeliverShared
     | Advance
     | SwitchSubscription
+    | ExtendSubscription
     | EndSubscription
     | TakeBacklog
     | DrainSupplier

@@ -50,6 +50,7 @@ from activebroker.protocol.letters import FeedLetters
 from activebroker.protocol.messages import FailuresReported, StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
+    AddInlets,
     AwaitBacklog,
     AwaitLogEnd,
     ChangeStage,
@@ -282,6 +283,8 @@ class Orders:
                 self._outlets.holds.hold(order)
             case Warn(text):
                 log.warning("%s", text)
+            case AddInlets(inlet, inlets):
+                return self._inlets.add(inlet, inlets)
             case CloseInlet(inlet, flows, reached):
                 self._inlets.complete(inlet, flows, reached)
             case AbandonInlet(inlet, reason, cause, channel):

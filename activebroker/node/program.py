@@ -39,6 +39,8 @@ from activebroker.protocol.requests import (
     Reconfigure,
     StartReplay,
     Subscribe,
+    SubscribeAcross,
+    Unsubscribe,
 )
 from activebroker.protocol.sources import AddSource, ChangeSource
 from activebroker.protocol.specs import ChannelInfo, Since
@@ -109,6 +111,7 @@ class Program(Generic[S, P]):
         self.subscriptions: dict[int, S] = {}
         # Its members of consumer groups. They join again by themselves, when the rest is restored.
         self.members: dict[int, S] = {}
+        self._wildcards: dict[int, SubscribeAcross] = {}  # by inlet
         self._router = ""  # the broker that it has chosen, if any
         self._opened: dict[str, OpenChannel] = {}
         self._found: dict[str, OpenChannel] = {}  # creates a channel that was opened by name
@@ -134,6 +137,10 @@ class Program(Generic[S, P]):
             if result.partial is not None:
                 self._wholes[result.partial.name] = result.name
         match body:
+            case SubscribeAcross():
+                self._wildcards[body.inlet] = body
+            case Unsubscribe(_, inlet):
+                self._wildcards.pop(inlet, None)
             case Attach():
                 self._router = result
             case OpenChannel(name) if result.parent is not None:
@@ -245,7 +252,13 @@ class Program(Generic[S, P]):
             if subscriber.ended:
                 continue
             node.open_inlet(subscriber.inlet, subscriber)
-            if error := (yield from _ask(_resuming(subscriber, node.name, left), until)).error:
+            asking: CallBody = _resuming(subscriber, node.name, left)
+            if (across := self._wildcards.get(subscriber.inlet)) is not None:
+                for part in (parts := parts_of(subscriber)):
+                    node.open_inlet(part.inlet, part)
+                resumes = {each.channel: (each.inlet, left.had.get(each.inlet)) for each in parts}
+                asking = replace(across, node=node.name, resumes=resumes)
+            if error := (yield from _ask(asking, until)).error:
                 subscriber.end(error if durable else self._explained(error, subscriber.channel))
         for key, publisher in list(self.suppliers.items()):
             if key not in self.suppliers:
@@ -289,6 +302,11 @@ class Program(Generic[S, P]):
             subscriber.end(error)
         for publisher in list(self.suppliers.values()):
             publisher.fail(error)
+
+
+def parts_of(subscriber: S) -> list[S]:
+    """Of a subscription across channels, those to each channel."""
+    return list(getattr(subscriber, "parts", {}).values())
 
 
 def _resuming(subscriber: Subscriber, node: str, left: Legacy) -> Subscribe:

@@ -121,6 +121,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
     Rule.PUBLISH: (requests.OpenSupplier, requests.BeginBatch, requests.EndBatch),
     Rule.SUBSCRIBE: (
         requests.Subscribe,
+        requests.SubscribeAcross,
         requests.SwitchChannel,
         groups.OpenGroup,
         groups.ResetGroup,

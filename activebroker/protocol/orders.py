@@ -265,6 +265,15 @@ class KeepStage(Request, frozen=True):
     answer = bool
 
 
+class AddInlets(Request, frozen=True):
+    """Open inlets for a subscription across channels. Answer with whether that is still open."""
+
+    inlet: int
+    inlets: dict[str, int]  # by channel
+
+    answer = bool
+
+
 class CloseInlet(Request, frozen=True):
     """End the inlet when all of `flows` have finished."""
 
@@ -439,6 +448,7 @@ Order = (
     | ChangeStage
     | KeepStage
     | FeedLetters
+    | AddInlets
     | CloseInlet
     | AbandonInlet
     | ReleaseInlet

@@ -112,6 +112,17 @@ class Subscribe(Request, frozen=True):
     had: Had | None = None  # if it is made again
 
 
+class SubscribeAcross(Request, frozen=True):
+    """Subscribe to the present and future channels that match. `Unsubscribe` ends it."""
+
+    pattern: str
+    type: TypeDescription
+    node: str
+    inlet: int
+    interest: Interest = EVERYTHING
+    resumes: dict[str, tuple[int, Had | None]] = {}  # by channel, its inlet, if it is made again
+
+
 class FindLog(Request, frozen=True):
     """Answer with what the log of a channel has, in all and of one supplier."""
 
@@ -286,6 +297,7 @@ Question = (
     GroupRequest
     | AccessRequest
     | Attach
+    | SubscribeAcross
     | ClaimName
     | Dismiss
     | ReportStatus

@@ -123,6 +123,8 @@ class EffectDispatcher:
                 self.subscriptions.end(inlet, error)
             case effects.SwitchSubscription():
                 self.subscriptions.switch(effect)
+            case effects.ExtendSubscription():
+                self.subscriptions.extend(effect)
             case effects.UnloadStage(stage_id):
                 self.stages.unload(stage_id)
             case effects.LeaveFabric():

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import signal
+import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import redirect_stdout, suppress
+from functools import partial
 from typing import Annotated
 
 import typer
 
+from activebroker.cli.support.code_loader import load_type
 from activebroker.cli.support.console import print_lines
 from activebroker.cli.support.pipes import BROKEN_PIPE, LOST, counted, has_hung_up, note
 from activebroker.cli.support.session import (
@@ -60,10 +64,18 @@ def sub(
     quiet: Quiet = False,
     key: Key = None,
     heartbeat: Heartbeat = None,
+    glob: Annotated[
+        bool,
+        typer.Option(
+            "--glob", help="CHANNEL is a pattern: read all matching channels of --type (json)."
+        ),
+    ] = False,
 ) -> None:
     """Print a channel's events as JSON Lines, until Ctrl-C or the end of the channel."""
     if start is None and not follow:
         raise InvalidOption("--no-follow applies to a log: give --since, too.")
+    if glob and start is not None:
+        raise InvalidOption("--since applies to one channel: leave out --glob.")
     first = None if start is None else since.since_of(start, "--since")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     printer = _Printer(count, headers)
@@ -72,11 +84,18 @@ def sub(
             suppress(KeyboardInterrupt),
             take_part("sub", address, key, heartbeat=heartbeat) as fabric,
         ):
-            opened = open_channel(fabric, channel, event_type)
-            wanted = None if where is None else conditions.where_of(where, opened.type)
-            shown = since.fields_of(since.names_in(fields), opened.type)
-            sent = projection.text(since.wanted(wanted, opened.type, shown).fields)
-            with opened.subscribe(where=wanted, fields=sent, since=first, follow=follow) as events:
+            if glob:
+                with redirect_stdout(sys.stderr):  # what the file prints is no event
+                    type_ = load_type(event_type or "json")
+                subscribe = partial(fabric.subscribe, channel, type=type_.cls)
+            else:
+                opened = open_channel(fabric, channel, event_type)
+                type_ = opened.type
+                subscribe = partial(opened.subscribe, since=first, follow=follow)
+            wanted = None if where is None else conditions.where_of(where, type_)
+            shown = since.fields_of(since.names_in(fields), type_)
+            sent = projection.text(since.wanted(wanted, type_, shown).fields)
+            with subscribe(where=wanted, fields=sent) as events:
                 if not quiet:
                     note(f"Subscribed to {channel}.")
                 for batch in _batches(events):
@@ -123,6 +142,9 @@ class _Printer:
                 self._lose(batch, row, str(text))
             else:
                 lines.append(text)
+        if self._headers and batch.channel:
+            end = b',"channel":%b}' % json.dumps(batch.channel).encode()
+            lines = [each[:-1] + end for each in lines]
         if self.left is not None:
             self.left -= len(lines)
         print_lines(lines)

@@ -17,7 +17,7 @@ from activebroker.core.errors import (
     UnknownChannel,
     Unreachable,
 )
-from activebroker.core.names import member_of, owned_by
+from activebroker.core.names import LONGEST_NAME, member_of, owned_by
 from activebroker.directory.access.audit import Audit
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
@@ -39,6 +39,7 @@ from activebroker.protocol.requests import (
     OpenSupplier,
     Reconfigure,
     Subscribe,
+    SubscribeAcross,
     SwitchChannel,
     channel_of,
 )
@@ -156,6 +157,8 @@ class _Check:
                 self._channel(name, PUBLISH)
                 if isinstance(body, OpenSupplier) and body.source:
                     self._may("add sources", Feature.SOURCE)
+            case Rule.SUBSCRIBE if isinstance(body, SubscribeAcross):
+                self._subscribe_across(body)
             case Rule.SUBSCRIBE:
                 return self._subscribe(body)
             case Rule.DERIVE:
@@ -275,6 +278,16 @@ class _Check:
             self._channel(body.to, SUBSCRIBE)
             self._own_inlet(body.new_inlet)
         return body
+
+    def _subscribe_across(self, body: SubscribeAcross) -> None:
+        """Its role on each channel is checked in `handlers/wildcards.py`."""
+        if not any(role in (SUBSCRIBE, ADMIN) for role, _ in self._invited.roles):
+            raise self._no("subscribe", "That needs the role subscribe.")
+        if len(body.pattern) > LONGEST_NAME:
+            raise self._no(f"give a pattern of more than {LONGEST_NAME} characters")
+        self._check_type(body.pattern, body.type)
+        for inlet in (body.inlet, *(each for each, _ in body.resumes.values())):
+            self._own_inlet(inlet)
 
     def _derive(self, body: Derive) -> None:
         if body.log is not None or body.sink is not None:

@@ -218,10 +218,10 @@ class RequestQueue:
                     begins = [
                         partial(self._resume, each, value=None, error=None) for each in changes
                     ]
-                    return _gather(begins, (), then)
+                    return gather(begins, (), then)
                 case AwaitStored():
                     stored = partial(self._context.records.when_stored, insists=False)
-                    return _gather([stored], (), then)
+                    return gather([stored], (), then)
                 case calls:
                     return self._ask(calls, ORDER_TIMEOUT, (), then)
         return None
@@ -236,7 +236,7 @@ class RequestQueue:
         self, calls: Calls, patience: float, minor: tuple[type[Exception], ...], then: Done
     ) -> Answered | None:
         call = self._context.call
-        return _gather([partial(call, node, body, patience) for node, body in calls], minor, then)
+        return gather([partial(call, node, body, patience) for node, body in calls], minor, then)
 
     def _handle(self, planned: PlannedMove, input: Input) -> None:
         finish = planned.handle(input, self._context)
@@ -253,7 +253,7 @@ class RequestQueue:
         self.go_on()
 
 
-def _gather(
+def gather(
     tasks: Sequence[Callable[[Done], None]], minor: tuple[type[Exception], ...], then: Done
 ) -> Answered | None:
     """Begin tasks. Returns their answers, and the first error that is not `minor`, if all are there

@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 from activebroker.core.errors import Cause, DeadlineExceeded
 from activebroker.core.timeouts import UNREAD_SUBSCRIPTION_TIMEOUT
-from activebroker.node.program import Program
+from activebroker.node.program import Program, parts_of
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime
 
 log = logging.getLogger(__name__)
@@ -92,7 +92,8 @@ class Stalls:
         """The subscriptions that take no more of a supplier's events, and were not read since
         the last look; each with the seconds for which it has not been read."""
         now = time.monotonic()
-        for queue in list(self._program.subscriptions.values()):
+        queues = list(self._program.subscriptions.values())
+        for queue in (part for each in queues for part in parts_of(each) or [each]):
             # The other policies end the wait by themselves, and a log does not wait for readers.
             if queue.policy.when_slow != "block" or queue.since is not None:
                 continue

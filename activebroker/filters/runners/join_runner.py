@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import cached_property
-from typing import Any
 
 from activebroker.events import Batch, Event
+from activebroker.events.event import ParentsEvent  # stored states name it in this module
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.runner import FilterRunner
 from activebroker.filters.shipping.payload import Payload
@@ -15,30 +15,6 @@ from activebroker.filters.shipping.payload import Payload
 def branch_prefix(parent: str) -> str:
     """What the names of a parent's streams begin with, below a filter with several parents."""
     return f"{parent}/"
-
-
-class ParentsEvent(Event):
-    """An event as a filter with several parents sees it."""
-
-    __slots__ = ("_channel",)
-
-    def __init__(self, event: Event, channel: str, supplier: str, content: Any) -> None:
-        super().__init__(content, event.type, supplier, event.seq, event.time, event.tombstone)
-        self._channel = channel
-
-    @property
-    def channel(self) -> str:
-        return self._channel
-
-    def replace(self, content: Any, *, tombstone: bool | None = None) -> Event:
-        event = ParentsEvent(self, self._channel, self.supplier, content)
-        if tombstone is not None:
-            event.tombstone = tombstone
-        return event
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        header = Event(None, *self._header())
-        return ParentsEvent, (header, self._channel, self.supplier, self.content)
 
 
 class Parents:

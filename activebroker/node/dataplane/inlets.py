@@ -39,7 +39,7 @@ from activebroker.node.dataplane.plane import (
 from activebroker.node.dataplane.stage.dead_letter_replay import as_published
 from activebroker.node.dataplane.stream_receiver import StreamReceiver
 from activebroker.node.dataplane.stream_sender import StreamSender, is_shareable
-from activebroker.node.effects import Advance, Deliver, EndSubscription
+from activebroker.node.effects import Advance, Deliver, EndSubscription, ExtendSubscription
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.flows import (
     Acknowledged,
@@ -90,6 +90,16 @@ class Inlets:
         inlet.ends = opened.ends
         inlet.totals = self._plane.accounts.open(opened.channel, self._context.now)
         inlet.totals.subscriptions += 1
+
+    def add(self, whole: int, inlets: dict[str, int]) -> bool:
+        """See `AddInlets`. Those that the program had at its node before are open already."""
+        if whole not in self._plane.inlets:
+            return False
+        for channel, id in inlets.items():
+            if id not in self._plane.inlets:
+                self.open(InletOpened(id, channel=channel))
+                self._context.effects.append(ExtendSubscription(whole, id, channel))
+        return True
 
     def close(self, id: int) -> None:
         """The user closed the subscription."""

@@ -170,7 +170,8 @@ class DroppingBacklog(Backlog):
     def _drop(self, dropped: QueuedBatch, before: Gap | None) -> Gap:
         self.dropped += len(dropped)
         seqs = dropped.batch.first_seq, dropped.batch.last_seq
-        gap = Gap(len(dropped), {dropped.batch.supplier: seqs})
+        channel, supplier = dropped.batch.channel, dropped.batch.supplier
+        gap = Gap(len(dropped), {f"{channel}/{supplier}" if channel else supplier: seqs})
         return before + gap if before else gap
 
 

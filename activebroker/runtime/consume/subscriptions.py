@@ -11,10 +11,17 @@ from activebroker.core.errors import ActiveBrokerError, SlowConsumer
 from activebroker.events import TypeRegistry
 from activebroker.events.positioned import PositionedBatch
 from activebroker.events.slices import sizes_of, take_each
-from activebroker.node.effects import Advance, Deliver, DeliverShared, SwitchSubscription
-from activebroker.node.inputs import FellBehind, Input, SharedConsumed
+from activebroker.node.effects import (
+    Advance,
+    Deliver,
+    DeliverShared,
+    ExtendSubscription,
+    SwitchSubscription,
+)
+from activebroker.node.inputs import BatchConsumed, FellBehind, InletClosed, Input, SharedConsumed
 from activebroker.runtime.consume.handout import Handout
 from activebroker.runtime.consume.queue import SHARED, EventQueue
+from activebroker.runtime.consume.wildcard_queue import Part, WildcardQueue
 from activebroker.runtime.threads.pool import POOL
 from activebroker.runtime.timers import Timers
 
@@ -93,6 +100,15 @@ class Subscriptions:
         if (queue := self.queues.pop(effect.old, None)) is not None:  # else both are being closed
             self.queues[effect.inlet] = queue
             queue.switched(effect.inlet)
+
+    def extend(self, effect: ExtendSubscription) -> None:
+        whole, inlet = self.queues.get(effect.whole), effect.inlet
+        if isinstance(whole, WildcardQueue):
+            part = self.queues[inlet] = Part(whole, effect.channel, inlet)
+            part.attach(lambda flow, nbytes: self._post(BatchConsumed(inlet, flow, nbytes)))
+        if whole is None or whole.ended:  # second: a user's thread may close it meanwhile
+            self.end(inlet, None)
+            self._post(InletClosed(inlet))
 
     def end(self, inlet: int, error: ActiveBrokerError | None) -> None:
         if (queue := self.queues.pop(inlet, None)) is not None:

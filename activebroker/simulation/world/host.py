@@ -533,6 +533,7 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.DeliverShared: Host._deliver_shared,
     fx.Advance: Host._advance,
     fx.SwitchSubscription: lambda host, effect: host.switches.pop(effect.inlet)(),
+    fx.ExtendSubscription: lambda host, effect: host.intakes.update({effect.inlet: Intake(None)}),
     fx.EndSubscription: Host._end_subscription,
     fx.TakeBacklog: Host._take_backlog,
     fx.DrainSupplier: Host._drain_supplier,
