@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import combinations
 from typing import Any
 
+from activebroker.core.timeouts import SUPPLIER_RETURN_TIMEOUT
 from activebroker.simulation.features import Feature
 from activebroker.simulation.model.job import MEMBERS_HOST
 from activebroker.simulation.model.scenario import (
@@ -23,6 +24,7 @@ from activebroker.simulation.model.scenario import (
 
 F = Feature
 LONG = 14.0  # seconds of silence, after which a process has lost its fabric
+OVERDUE = SUPPLIER_RETURN_TIMEOUT + 10.0  # and after which time goes on without other suppliers
 
 
 def with_devices(scenario: Scenario, features: frozenset[Feature]) -> Scenario:
@@ -59,7 +61,8 @@ class _Draw:
         self.options = replace(options, spools=(*hosts, *[MEMBERS_HOST] * options.members))
         self.job = replace(self.job, suppliers=self.job.suppliers or 1)
         devices = range(self._first, self._first + len(hosts))
-        self._add(0.6, "crash", pick(devices), 0.002, 0.05, 0.5, 3.0, LONG)
+        longer = [OVERDUE] * 3 * self._has(F.EVENT_TIME)
+        self._add(0.6, "crash", pick(devices), 0.002, 0.05, 0.5, 3.0, LONG, *longer)
         self._add(0.15, "crash", pick(devices), 0.05, 0.5)
         self._add(0.25, "isolate", pick(devices), 2.0, LONG, LONG)
         if self._has(F.FULL_SPOOL):

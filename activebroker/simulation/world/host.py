@@ -424,7 +424,10 @@ class Host:
 
     def _take_backlog(self, effect: fx.TakeBacklog) -> None:
         partition = self.partitions.get(effect.outlet)
-        if partition is not None and partition.backlog and partition.error is None:
+        outlet = self.node.plane.outlets.get(effect.outlet)
+        if partition is None and outlet and outlet.spooled and not outlet.ended and self.alive:
+            self.world.later(0.01, lambda _: self._take_backlog(effect))  # its feed is to come
+        elif partition is not None and partition.backlog and partition.error is None:
             self._backlogs[effect.number] = partition, partition.backlog.stop
         elif (supply := self.supplies.get(effect.outlet)) is None:
             self.post(BacklogTaken(effect.number))
