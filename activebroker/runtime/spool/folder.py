@@ -22,7 +22,9 @@ from activebroker.spool.options import Spool
 FORMAT = 1
 FULL = errno.ENOSPC, errno.EDQUOT
 RESERVE = 64 << 10
-_OWN = {"lock", "format.new", "lost+found"}  # may be there before it is a spool
+FILES_OF_LOG, OTHER_FILES = 8, 512  # that may be open, with those of readers
+# These may be there before it is a spool.
+_OWN = {"lock", "format.new", "lost+found", ".snapshot", ".zfs", ".gitkeep", ".DS_Store"}
 
 
 class Folder:
@@ -32,6 +34,7 @@ class Folder:
         self.path = Path(options.path).absolute()
         self.segment_bytes = min(max(options.max_bytes // 16, 4096), 8 << 20)
         self._has_history = bool(options.keep_seconds)
+        self._logs: set[str] = set()
         file = self.path / "format"
         with self._using():
             make_directory(self.path)
@@ -104,6 +107,8 @@ class Folder:
             opened.write(bytes(max(0, RESERVE - opened.tell())))
 
     def log(self, name: str, type: EventType) -> DiskLog:
+        self._logs.add(name)
+        _allow_files(OTHER_FILES + FILES_OF_LOG * len(self._logs))
         path = str(self._file(name, ".events"))
         return DiskLog(
             LogSpec(path=path, segment_bytes=self.segment_bytes), type, self._has_history
@@ -124,6 +129,17 @@ class Folder:
         except OSError as error:
             text = f"The spool {self.path} cannot be used: {error}. Check its disk."
             raise LogUnavailable(text) from error
+
+
+def _allow_files(count: int) -> None:
+    """The usual soft limit of 1,024 lets a spool write more logs than it can send."""
+    import resource  # a system without it has no `Lock` either
+
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    count = count if hard == resource.RLIM_INFINITY else min(count, hard)
+    if soft != resource.RLIM_INFINITY and soft < count:
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (count, hard))
 
 
 def _replace(file: Path, *parts: bytes) -> None:

@@ -3,9 +3,13 @@
 import asyncio
 import errno
 import os
+import resource
 import shutil
+import socket
 import time
 from dataclasses import dataclass, make_dataclass
+from functools import partial
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -34,6 +38,14 @@ class Last(ab.FIFOFilter):
 
     def on_end(self):
         super().enqueue(self.last)
+
+
+class Count(ab.FIFOFilter):
+    n = 0
+
+    def enqueue(self, event):
+        self.n += 1
+        self.forward(Reading(self.n))
 
 
 class Hub:
@@ -135,6 +147,7 @@ def test_only_closing_the_supplier_ends_its_stream(hub):
     for numbers in ([2, 3], [4]):
         with hub.device() as fabric, pump(fabric) as supplier:
             publish(supplier, numbers)
+            supplier.close(keep=False)
     hub.start()
     with hub.channel.derive(Last, at="consumer").subscribe(timeout=PATIENCE) as lasts, hub.device():
         assert [next(iter(lasts)).seq for _ in range(2)] == [3, 4]
@@ -243,6 +256,81 @@ def test_new_events_of_a_restored_spool_are_not_taken_for_repeats(hub, as_image)
     shutil.copytree(hub.path / "backup", hub.spool, dirs_exist_ok=True)
     hub.run([3, 4, 5])
     assert hub.logged() == [*range(6)]
+
+
+def change_modes(spool):
+    """As Kubernetes does with `fsGroup` at each start of a pod."""
+    for each in spool.rglob("*"):
+        each.chmod(each.stat().st_mode | 0o060)
+
+
+def change_inodes(spool):
+    shutil.copytree(old := spool.rename(spool.with_name("old")), spool)
+    shutil.rmtree(old)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("remount", [change_modes, change_inodes])
+def test_a_remounted_spool_repeats_nothing(hub, remount):
+    counts = hub.channel.derive(Count, at="supplier").subscribe(timeout=PATIENCE)
+    for n in (0, 2):
+        with hub.device() as fabric:
+            publish(supplier := pump(fabric), [n])
+            supplier.flush(acknowledged=True)
+            spool, name = fabric._membership.spool, supplier._buffer.lane.name
+            record = spool.call(partial(spool.folder.load, name))
+            publish(supplier, [n + 1])
+            supplier.flush(acknowledged=True)
+        spool.folder.save(name, record)  # as if it was killed before the acknowledgement
+        remount(hub.spool)
+    hub.run([4])
+    assert hub.logged() == [*range(5)]
+    assert [each.content.n for each in islice(counts, 5)] == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.slow
+def test_a_power_cut_may_empty_all_files_that_are_not_synced(hub):
+    hub.stop()
+    (hub.spool / ".snapshot").mkdir(parents=True)
+    hub.run([0], keep_seconds=100)
+    for pattern in ("lock", "reserve", "committed", "*.stats"):
+        for each in hub.spool.rglob(pattern):
+            each.write_bytes(b"")
+    next(hub.spool.glob("*.blob")).with_suffix(".new").touch()
+    hub.start()
+    hub.run([1], keep_seconds=100)
+    assert hub.logged() == [0, 1]
+
+
+def test_a_host_name_may_resolve_only_later(hub, monkeypatch):
+    def look_up(host, *more, real=socket.getaddrinfo, **options):
+        if host not in hosts:
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return real("127.0.0.1", *more, **options)
+
+    hosts, address = {"127.0.0.1"}, hub.address.replace("127.0.0.1", "hub.test")
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    with ab.connect(address, hub.key, spool=hub.spool) as fabric:
+        publish(supplier := pump(fabric), [0])
+        hosts.add("hub.test")
+        supplier.flush(acknowledged=True)
+    assert hub.logged() == [0]
+
+
+@pytest.mark.slow
+def test_many_suppliers_need_no_higher_soft_limit_of_files(hub, request):
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    request.addfinalizer(partial(resource.setrlimit, resource.RLIMIT_NOFILE, limits))
+    low = len([*Path("/dev/fd").iterdir()]) + 100, limits[1]
+    hub.stop()
+    resource.setrlimit(resource.RLIMIT_NOFILE, low)
+    with hub.device() as fabric:
+        for n in range(50):
+            publish(pump(fabric, f"pump-{n}"), [n])
+    hub.start()
+    resource.setrlimit(resource.RLIMIT_NOFILE, low)
+    with hub.device():
+        assert sorted(hub.logged(50)) == [*range(50)]
 
 
 def test_an_event_class_may_change_as_a_channel_allows(hub):
