@@ -14,7 +14,9 @@ import pytest
 import activebroker as ab
 from activebroker.core.errors import AccessDenied, InvalidOption, NameTaken
 from activebroker.fabric import serve
+from activebroker.fabric.broker import endpoints
 from activebroker.fabric.broker.supervisor import Keeper
+from activebroker.transport.hello import CallBack
 
 ANY_PORT = "tcp://127.0.0.1:*"
 PATIENCE = 30.0
@@ -92,6 +94,22 @@ def test_a_member_joins_through_a_gateway_until_its_token_is_revoked(sites):
     desk.revoke("acme")
     with pytest.raises(AccessDenied):
         sites.program("valve", "oslo", token)
+
+
+@pytest.mark.slow
+def test_a_broker_with_a_zone_is_a_gateway_only_if_it_is_hidden(sites, monkeypatch):
+    def roles(name, **options):
+        member = sites.broker(name, "hub", zone=name, **options).member(name)
+        return member.gateway, bool(member.replica)
+
+    sites.broker("hub")
+    monkeypatch.setattr(endpoints, "is_loopback", lambda address: False)
+    monkeypatch.setattr(endpoints, "CALL_BACK_TIMEOUT", PATIENCE)
+    assert roles("open") == (False, True)
+    monkeypatch.setattr(CallBack, "start", lambda *_: None)  # as if a firewall dropped it
+    monkeypatch.setattr(endpoints, "CALL_BACK_TIMEOUT", 0.01)
+    assert roles("hidden") == (True, False)
+    assert roles("balanced", advertise=ANY_PORT) == (False, True)
 
 
 def test_a_gateway_needs_a_hub_outside_any_site(sites):

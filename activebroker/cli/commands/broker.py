@@ -159,8 +159,8 @@ def broker(
         typer.Option(
             "--gateway/--no-gateway",
             help="With --join: only its own site reaches --listen, and processes that connect "
-            "there share its connection to the hub. By default: if it has a --zone, "
-            "and the hub cannot dial it.",
+            "there share its connection to the hub. By default: if it has a --zone and no "
+            "--advertise, and the hub cannot dial it.",
         ),
     ] = None,
     no_listen: Annotated[

@@ -118,7 +118,7 @@ def serve(
 
     A `gateway` is dialled only from inside its site, and carries all traffic of the processes that
     join at its address; see docs/guide/devices.md. By default a broker is one if it has a `zone`
-    and no `data`, and the broker that it joins cannot dial it.
+    and neither `data` nor `advertise`, and the broker that it joins cannot dial it.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
@@ -240,12 +240,14 @@ def join_fabric(
             f"{advertise} is the address of another process of the fabric. Each needs its own: "
             "behind a load balancer, advertise a port or a name that leads to this one only."
         )
+    # An advertised address may lead here only later: a load balancer waits until a broker is ready.
+    may_be_hidden = gateway is None and zone and not (again or contact.gateway or advertise)
     if listen:
         advertise = advertise or advertised(listen, contact.address)
     transport = ZeroMQTransport(name, key, listen or None, own, advertise, compression)
-    may_be_hidden = gateway is None and zone and not (again or contact.gateway)
     if may_be_hidden and (gateway := not is_dialled(transport, hello.directory_address, key)):
-        log.warning("The hub cannot dial %s: this is the gateway of %r.", transport.address, zone)
+        what = "The hub cannot dial %s: this is the gateway of %r. --no-gateway prevents that."
+        log.warning(what, transport.address, zone)
     member = Member(
         name,
         transport.address,
