@@ -18,7 +18,9 @@ from activebroker.events.wire import PROJECTION_KEY
 from activebroker.protocol.copies import ROSTER, Head, Key, Record, Roster, Stamp
 
 FORMAT = 1  # of a new database
-NEWEST = 2  # once it has had projected events, which readers of format 1 would take for damaged
+PROJECTED = 2  # once it has had projected events, which readers of format 1 would take for damaged
+NEWEST = 3  # once it has had `OF_DEVICES`: earlier readers would not wait for an absent device
+OF_DEVICES = "device", "answer"  # kinds of records
 APPLICATION = int.from_bytes(b"ABdd")
 SCHEMA = (
     f"PRAGMA application_id = {APPLICATION}",
@@ -105,8 +107,10 @@ class Database:
                 digest ^= (checksum := _checksum(each))
                 row = *each.key, *each.stamp, checksum, each.value
                 execute("REPLACE INTO records VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-                if PROJECTION_KEY in each.value:
-                    execute(f"PRAGMA user_version = {NEWEST}")
+                if each.key[1] in OF_DEVICES:
+                    self._require(NEWEST)
+                elif PROJECTION_KEY in each.value:
+                    self._require(PROJECTED)
                 if each.key == ROSTER:
                     head = replace(head, roster=decode(each.value, type=Roster))
             summary = _Summary(head, digest)
@@ -132,6 +136,10 @@ class Database:
                 "permissions.",
                 path=str(self.path),
             ) from error
+
+    def _require(self, version: int) -> None:
+        if self.connection.execute("PRAGMA user_version").fetchone()[0] < version:
+            self.connection.execute(f"PRAGMA user_version = {version}")
 
     def _open(self, first: Head | None, writes: bool) -> _Summary:
         execute = self.connection.execute

@@ -13,12 +13,14 @@ PROGRAMS = {
     "fabrics": "payments_for_tests.py",
     "composites": "composites_for_tests.py",
     "narrow": "narrow_for_tests.py",
+    "devices": "absent_device_for_tests.py",
 }
 RUNS = [
     ("fabrics", "second"),
     ("fabrics", "upgraded"),
     ("composites", "second"),
     ("narrow", "second"),
+    ("devices", "second"),
 ]
 
 

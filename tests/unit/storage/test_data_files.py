@@ -9,8 +9,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from activebroker.core.errors import Cause, DataDamaged, DataUnavailable
+from activebroker.directory.persistence.format import ANSWER, DEVICE
+from activebroker.events.wire import PROJECTION_KEY
 from activebroker.protocol.copies import Record
 from activebroker.storage import DataDirectory, restore_snapshot, take_snapshot
+from activebroker.storage.database import Database
 
 RECORDS = {("orders", "state", f"till {n}"): bytes([n]) * (n * 700) for n in range(12)}
 reusing = settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
@@ -82,10 +85,18 @@ def test_a_missing_record_is_damage(crashed):
 
 def test_a_newer_format_is_refused_as_newer(crashed):
     with closing(sqlite3.connect(crashed / "fabric.db")) as database:
-        database.execute("PRAGMA user_version = 3")
-    with pytest.raises(DataUnavailable, match="has format 3") as refused:
+        database.execute("PRAGMA user_version = 4")
+    with pytest.raises(DataUnavailable, match="has format 4") as refused:
         DataDirectory(crashed)
     assert refused.value.cause == Cause.NEWER_FORMAT
+
+
+@pytest.mark.parametrize("kind", [DEVICE, ANSWER])
+def test_a_record_of_a_device_raises_the_format_for_good(crashed, kind):
+    with closing(Database(crashed / "fabric.db")) as database:
+        for its_kind, value in (kind, b""), (kind, None), ("letter", PROJECTION_KEY):
+            database.write(database.head, [Record(("readings", its_kind, "pump"), (1, 1), value)])
+            assert database.connection.execute("PRAGMA user_version").fetchone() == (3,)
 
 
 def test_a_snapshot_becomes_the_only_copy_of_another_fabric(crashed, tmp_path):
