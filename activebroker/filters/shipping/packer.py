@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -28,7 +27,6 @@ from activebroker.filters.declarations import (
     is_stateless,
     parameters,
 )
-from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.key_selector import check_keyed
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.needs import needs_of
@@ -48,6 +46,7 @@ from activebroker.filters.shipping.findings import findings_of
 from activebroker.filters.shipping.outputs import PackedOutput, is_decided
 from activebroker.filters.shipping.partitioning import check_partitioned
 from activebroker.filters.shipping.projection import Usage, chosen_by, only_looks, sent
+from activebroker.filters.shipping.purity import with_digest
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
 from activebroker.filters.tables.checks import check_times
 from activebroker.filters.tables.table import pickled_tables
@@ -183,20 +182,8 @@ def pack(
         body=body,
     )
     if not spec.lineage.partitioned:
-        if unsigned.findings and _is_pure(spec, unsigned):
-            with suppress(Exception):  # then it runs by itself
-                same = identity((*spec.code, input_type.cls, output.cls, special))
-                findings = msgspec.structs.replace(unsigned.findings, digest=same)
-                return signed(unsigned, key, findings=findings)
-        return signed(unsigned, key)
+        types = input_type.cls, output.cls, special
+        return signed(unsigned, key, findings=with_digest(spec, unsigned, types))
     check_partitioned(spec.cls, spec.operator, unsigned)
     # Its stages exchange parcels, so none of them can do without its code.
     return signed(unsigned, key, exact=False, in_step=False, outputs=None)
-
-
-def _is_pure(spec: FilterSpec, envelope: Envelope) -> bool:
-    """Whether a filter has to run, and its output depends on nothing but each event."""
-    has_hooks = spec.cls.on_start is not FIFOFilter.on_start or envelope.intercepts
-    needs_more = envelope.tables or envelope.calls or envelope.batches or envelope.tracking
-    is_stateless = envelope.outputs is not None and envelope.in_step and not envelope.stateful
-    return is_stateless and not (envelope.exact or has_hooks or needs_more or envelope.idle_after)

@@ -86,7 +86,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     lineage: Lineage = Lineage()
     input: TypeDescription | None = None  # the version that it reads, if events have a type
     output: TypeDescription
-    # They are only shown, and not signed: a release that does not know them still verifies it.
+    # Not signed, so that a release that does not know them still verifies it.
     findings: Findings | None = None
     body: bytes
     signature: bytes = b""

@@ -31,15 +31,15 @@ class _Run:
 
 @dataclass(slots=True)
 class _Group:
-    key: Hashable
-    size: int = 0
+    stages: set[int] = field(default_factory=set)
     runs: deque[_Run] = field(default_factory=lambda: deque(maxlen=KEPT))
 
 
 class SharedRuns:
     def __init__(self, plane: Plane) -> None:
         self._plane = plane
-        self.groups: dict[int, _Group] = {}  # by stage
+        self.groups: dict[int, _Group] = {}  # by stage, once it has had an equal
+        self._keys: dict[int, Hashable] = {}
         self._by_key: dict[Hashable, _Group] = {}
         self._running: dict[int, _Run] = {}  # by the stage whose filter does
 
@@ -50,17 +50,23 @@ class SharedRuns:
         stage.next_events = 0
         is_plain = isinstance(spec.role, FilterRole) and spec.engine == "python"
         if is_plain and code and code.findings and code.findings.digest and not code.several:
-            key = code.findings.digest, code.author, spec.fields
-            group = self.groups[spec.id] = self._by_key.setdefault(key, _Group(key))
-            group.size += 1
+            # A member may claim any digest, but cannot sign as another author.
+            types = code.input, code.output
+            key = code.author, code.findings.digest, code.predicate, types, spec.fields
+            self._keys[spec.id], group = key, self._by_key.setdefault(key, _Group())
+            group.stages.add(spec.id)
+            if (size := len(group.stages)) > 1:
+                self.groups.update(dict.fromkeys(group.stages if size == 2 else [spec.id], group))
 
     def remove(self, stage: int) -> None:
         self.done(stage, None)
-        if (group := self.groups.pop(stage, None)) is not None:
-            group.size -= 1
+        self.groups.pop(stage, None)
+        if (key := self._keys.pop(stage, None)) is not None:
+            group = self._by_key[key]
+            group.stages.remove(stage)
             group.runs.clear()
-            if not group.size:
-                del self._by_key[group.key]
+            if not group.stages:
+                del self._by_key[key]
 
     def next_events(self, stage: Stage) -> int:
         """How many events another filter has taken at once from the same point; 0 if none has."""
@@ -73,7 +79,7 @@ class SharedRuns:
 
     def takes(self, work: RunStage) -> bool:
         """Whether the driver is spared this work."""
-        if (group := self.groups.get(work.stage)) is None or group.size < 2 or work.replays:
+        if (group := self.groups.get(work.stage)) is None or len(group.stages) < 2 or work.replays:
             return False
         batches = [item for item in work.items if isinstance(item, Batch)]
         if not batches or len(batches) < len(work.items):
@@ -87,7 +93,7 @@ class SharedRuns:
                 if run.outcome is not None:
                     self._answer(run)
                 return True
-        self._running[work.stage] = run = _Run(batches, group.size - 1)
+        self._running[work.stage] = run = _Run(batches, len(group.stages) - 1)
         group.runs.append(run)
         return False
 

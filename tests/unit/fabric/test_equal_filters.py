@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import activebroker as ab
 from activebroker.events import EventType
-from activebroker.filters import FilterSpec, analyse, pack
+from activebroker.filters import Envelope, FilterSpec, analyse, pack
+from activebroker.filters.shipping.next_version import pack_successor
+from activebroker.filters.shipping.signed_envelope import member_key
+from activebroker.node.dataplane.shared_runs import SharedRuns
 from activebroker.node.execution.executor import Executor
+from activebroker.protocol.stage_spec import StageSpec
+
+KEY = b"k" * 32
 
 
 @dataclass(frozen=True)
@@ -35,15 +42,47 @@ class Started(Ending):
         self.digit = random.choice("01")
 
 
-def digest(filter: Any) -> str:
+class Drawn(Ending):
+    def __init__(self) -> None:
+        self.digit = random.choice("01")
+
+
+def packed(filter: Any, key: bytes = KEY) -> Envelope:
     spec, type = FilterSpec.of(filter), EventType.of(Number)
-    return pack(spec, type, analyse(spec, type), key=b"k" * 32).findings.digest
+    return pack(spec, type, analyse(spec, type), key=key)
+
+
+def digest(filter: Any) -> str:
+    return packed(filter).findings.digest
+
+
+def test_closures_and_arguments_tell_filters_apart() -> None:
+    def reversing(to: object) -> Any:
+        return lambda e: str(e.n)[::-1] == str(to)
+
+    filters = [*map(reversing, (1, 1.0, True)), (Ending, "1"), (Ending, "2"), Drawn()]
+    assert len({*map(digest, filters)} - {""}) == len(filters)
+
+
+def test_migrated_attributes_are_a_filters_own() -> None:
+    envelope, parents = packed(Ending("1")), [("numbers", EventType.of(Number))]
+    for migrate in lambda old: {"digit": "2"}, None:
+        envelope = pack_successor(envelope, Ending("1"), migrate, parents, key=KEY).envelope
+        assert not envelope.findings.digest
+
+
+def test_only_filters_of_one_author_share() -> None:
+    runs = SharedRuns(None)
+    for id, key in enumerate([KEY, *(member_key(KEY, name) for name in "abb")]):
+        spec = StageSpec(id, "ending", "python", packed(Ending("1"), key), "owner")
+        runs.add(SimpleNamespace(spec=spec))
+    assert set(runs.groups) == {2, 3}
 
 
 def test_only_pure_filters_with_the_same_parameters_are_equal() -> None:
     seen: list[Number] = []
     assert digest(Ending("1")) == digest(Ending("1")) != digest(Ending("2"))
-    for impure in Started("1"), lambda e: random.random() < 0.5, lambda e: seen.append(e):
+    for impure in Drawn, Started("1"), lambda e: random.random() < 0.5, lambda e: seen.append(e):
         assert not digest(impure)
 
 
