@@ -256,7 +256,7 @@ def test_the_tables_of_status_show_the_copies_and_why_a_filter_waits(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reads", [True, False])
-def test_narrow_events_that_have_waited_are_reported_where_more_is_needed(tmp_path, reads):
+def test_narrow_events_that_have_waited_are_reported_where_more_is_needed(tmp_path, reads, caplog):
     class Narrow(ab.FIFOFilter):
         shared, needs = True, Needed()
 
@@ -273,6 +273,7 @@ def test_narrow_events_that_have_waited_are_reported_where_more_is_needed(tmp_pa
     def chain(fabric):
         paid = deploy(fabric, lambda order: order.cents > 0, "paid")
         paid.derive(Narrow, name="sums", at="atlanta", keep=True, fields=["cents"])
+        fabric.channel("sums").log(tmp_path / "log", at="atlanta")
 
     leave_unloadable(tmp_path, chain)
     with fabric_in(tmp_path) as fabric:
@@ -290,3 +291,8 @@ def test_narrow_events_that_have_waited_are_reported_where_more_is_needed(tmp_pa
             else:
                 with pytest.raises(errors.FieldNotSent):
                     cents(events, 1)
+                until(lambda: re.search("takes no events.*only the fields", caplog.text))
+                sums.log(tmp_path / "log", at="atlanta").close()
+                sums.log(tmp_path / "log", at="atlanta")
+                shop.publish(Order("a", 7))
+                assert cents(sums.subscribe(since=0, timeout=30), 1)[0] in (6, 7)
