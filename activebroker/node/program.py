@@ -264,8 +264,8 @@ class Program(Generic[S, P]):
             if key not in self.suppliers:
                 continue  # it was closed meanwhile
             names = publisher.channel, publisher.supplier
-            opening = OpenSupplier(*names, node.name, again=True, offer=self._offers.get(names, ""))
-            outlet, error, _ = yield from _ask(opening, until)
+            again = OpenSupplier(*names, node.name, again=True, offer=self._offers.get(names, ""))
+            outlet, error, _ = yield from _ask(again, until)
             if error:
                 publisher.fail(error)
                 continue

@@ -58,7 +58,7 @@ def unwrap(head: bytes | memoryview) -> Parcel | Ping | Pong:
 
 def joined(head: bytes, buffers: Buffers) -> bytes:
     """A frame as the bytes that are cut into pieces."""
-    return msgspec.msgpack.encode([head, *map(memoryview, buffers)])
+    return msgspec.msgpack.encode([head, *(memoryview(each) for each in buffers)])
 
 
 def parts_in(whole: bytes) -> list[bytes]:

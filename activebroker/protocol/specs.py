@@ -74,7 +74,8 @@ class Member(msgspec.Struct, frozen=True):
         return self.name if self.gateway else self.via
 
     def address_for(self, other: Member) -> str | None:
-        return self.address if self.site in ("", other.site) else None
+        is_hidden = (self.gateway or self.via) and self.site != other.site
+        return None if is_hidden else self.address
 
 
 class ChannelInfo(msgspec.Struct, frozen=True):

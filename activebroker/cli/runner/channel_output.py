@@ -18,7 +18,7 @@ from activebroker.core.errors import ChannelTypeConflict, ConnectorFailed
 from activebroker.events import JSON, Batch, TypeDescription, describe, dump, json_batch, load
 from activebroker.events.batch import int_column
 from activebroker.events.small_batch import in_columns
-from activebroker.fabric import Fabric, Supplier
+from activebroker.fabric import Channel, Fabric, Supplier
 from activebroker.fabric.session.spooled_membership import SpooledMembership
 from activebroker.io import Context, Sink, Url
 from activebroker.io.sink import Refused
@@ -65,7 +65,7 @@ class ChannelOutput(Sink):
         if self._supplier is None:
             try:
                 type = JSON if self.as_json else context.type
-                channel = self._fabric.channel(self.url.path, type.cls)
+                channel: Channel[object] = self._fabric.channel(self.url.path, type.cls)
                 self._supplier = channel.supplier(last.supplier if last else self._name)
             except ChannelTypeConflict as error:
                 raise ConnectorFailed(f"{error} Give the channel's type with --type.") from error

@@ -85,7 +85,6 @@ class SpoolThread:
 
     def use(self, runtime: Runtime, key: bytes) -> None:
         """Forward through this node from now on."""
-        runtime.spool = self.lanes
         self._checkpoints.close()
         self._checkpoints = CheckpointFiles(self.folder, threading.Lock())
         runtime.stages.use_spool(self._checkpoints)

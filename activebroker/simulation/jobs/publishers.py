@@ -21,7 +21,7 @@ from activebroker.protocol.requests import (
     OpenSupplier,
 )
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
-from activebroker.protocol.specs import CAUSAL, DIRECT, ConnectorSpec
+from activebroker.protocol.specs import CAUSAL, DIRECT, ConnectorSpec, Ordering
 from activebroker.records.block import BadRecord
 from activebroker.records.tables import Mappings
 from activebroker.simulation.durable.members import GUEST
@@ -233,7 +233,7 @@ class Publishers:
 
     def _open_lane(self, own: Publisher) -> Script[None]:
         def open(lanes: Lanes) -> Lane:
-            order = CAUSAL if self._options.causal and own.root == LEFT else None
+            order: Ordering | None = CAUSAL if self._options.causal and own.root == LEFT else None
             return lanes.open(own.root, own.name, READING, order=order, offer=self._offer(own))
 
         def killed(count: int) -> None:

@@ -58,7 +58,8 @@ class NativeWindows:
         is_regular = not bound.gap and type(grid) is Grid and grid.overlap <= MAX_OVERLAP
         if not (is_regular and is_selected_by_spark(operator, type_, schema)):
             raise Unfaithful
-        self._type, self._schema, self._time = type_, schema, operator.time or ""
+        self._type, self._schema = type_, schema
+        self._time = operator.time if isinstance(operator.time, str) else ""
         self._inputs: dict[str, str] = {}  # their names, by their SQL
         self._overflows: dict[str, str] = {}  # by aggregate
         self._keys = [self._input(key) for key in bound.keys]
