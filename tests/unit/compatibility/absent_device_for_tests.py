@@ -7,6 +7,7 @@ import sys
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from pathlib import Path
 
 import activebroker as ab
 from activebroker.windows import Aggregate, Count, Tumbling
@@ -54,7 +55,7 @@ def second(fabric, readings):
     print("continued")
 
 
-program = os.path.join(os.path.dirname(sys.executable), "activebroker")
+program = Path(sys.executable).with_name("activebroker")
 command = "broker --name hub --listen tcp://127.0.0.1:* --data data"
 os.environ["ACTIVEBROKER_KEY"] = KEY
 with subprocess.Popen([program, *command.split()], stdout=subprocess.PIPE, text=True) as hub:
