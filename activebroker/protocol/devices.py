@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import Annotated
 
 import msgspec
@@ -10,6 +11,12 @@ from activebroker.protocol.specs import Request
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 SpoolId = Annotated[str, msgspec.Meta(max_length=64)]
+
+
+def alias(spool: str, supplier: str) -> str:
+    """Stands for a stream that a spool has begun under an earlier id. In `Member.spool`, aliases
+    follow the id, with spaces between them."""
+    return hashlib.sha256(f"{spool} {supplier}".encode(errors="surrogatepass")).hexdigest()[:12]
 
 
 class ReportSpool(Request, frozen=True):

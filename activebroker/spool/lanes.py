@@ -10,6 +10,7 @@ from activebroker.core import decoding
 from activebroker.core.errors import LogDamaged, LogUnavailable, NameTaken
 from activebroker.events import EventType, TypeRegistry, describe
 from activebroker.matching.offers import either
+from activebroker.protocol.devices import alias
 from activebroker.protocol.specs import Ordering
 from activebroker.spool.lane import LANES, Boundary, Lane, LaneRecord
 from activebroker.spool.options import Spool
@@ -24,6 +25,7 @@ class Lanes(dict[tuple[str, str], Lane]):
 
     def __init__(self, storage: Storage, options: Spool) -> None:
         self.storage, self.options = storage, options
+        self.ids = [storage.id]  # and the aliases of the streams that it continues
         self._warned: set[str] = set()
 
     def load(self, types: TypeRegistry) -> None:
@@ -41,6 +43,8 @@ class Lanes(dict[tuple[str, str], Lane]):
                 # A copy: the original may have given the next numbers to other events.
                 boundaries = *record.boundaries, Boundary(lane.next, ends=False)
                 lane.store(writer=self.storage.id, boundaries=boundaries)
+            if record.spool != self.storage.id:
+                self.ids.append(alias(record.spool, record.supplier))
 
     def open(
         self,

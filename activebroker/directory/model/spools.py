@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.parts import SUPPLIER
+from activebroker.protocol.devices import alias
 from activebroker.protocol.specs import Member
 
 
@@ -19,9 +20,11 @@ def is_at_suppliers(channel: Channel) -> bool:
 
 def devices_at(root: Root, members: Iterable[Member | None]) -> dict[str, str]:
     """The devices, open or not, whose spools these processes have; each with its process."""
-    spools = {each.spool: each.name for each in members if each is not None and each.spool}
+    spools = {id: each.name for each in members if each is not None for id in each.spool.split()}
     found = {name: spools[e.spool] for name, e in root.devices.items() if e.spool in spools}
-    nodes = set(spools.values())  # a copy of a spool sends its backlog under the original's id
+    if len(nodes := set(spools.values())) < len(spools):  # one was copied, or has another owner
+        aliases = ((name, alias(e.spool, name)) for name, e in root.devices.items())
+        found = {name: spools[id] for name, id in aliases if id in spools} | found
     own = (each for each in root.outlets.values() if each.spooled and each.node in nodes)
     return found | {each.supplier or "": each.node for each in own}
 

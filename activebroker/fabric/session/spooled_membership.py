@@ -47,7 +47,7 @@ class SpooledMembership(Membership):
 
     def __init__(self, host: JoinedHost, lease: float, spool: Spool) -> None:
         self.spool = SpoolThread(spool)
-        host.spool_id = self.spool.folder.id
+        host.spool_id = " ".join(self.spool.lanes.ids)
         self._channels: dict[str, OpenChannel] = {}
         self._deferred: dict[str, OpenChannel] = {}  # opened without the fabric
         try:

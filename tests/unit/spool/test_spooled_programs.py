@@ -289,6 +289,25 @@ def test_a_remounted_spool_repeats_nothing(hub, remount):
 
 
 @pytest.mark.slow
+def test_a_remounted_spool_gets_the_state_of_all_its_suppliers(hub):
+    def run():
+        with hub.device() as fabric:
+            for name in "abc":
+                publish(supplier := pump(fabric, name), [0])
+                supplier.flush(acknowledged=True)
+        return [each.content.n for each in islice(counts, 3)]
+
+    counted = hub.channel.derive(Count, at="hub", name="counted", keep=True)
+    counts = counted.subscribe(timeout=PATIENCE)
+    assert run() == [1, 1, 1]
+    with hub.channel.supplier("present"):
+        counted.move(to="supplier")
+    for n in (2, 3):
+        change_modes(hub.spool)
+        assert run() == [n, n, n]
+
+
+@pytest.mark.slow
 def test_a_power_cut_may_empty_all_files_that_are_not_synced(hub):
     hub.stop()
     (hub.spool / ".snapshot").mkdir(parents=True)
