@@ -40,8 +40,8 @@ def append(path, data):
 class Reading:
     """`events` are triples of partition, number and content. `positions` are the latest."""
 
-    def __init__(self, path, positions=None, cls=Row, wanted=TRUE, **options):
-        self.source, self.type = FileSource(Url.parse(path, **options)), type_of(cls)
+    def __init__(self, path, positions=None, cls=Row, wanted=TRUE, kind=FileSource, **options):
+        self.source, self.type = kind(Url.parse(path, **options)), type_of(cls)
         self.positions = dict(positions or {})
         self.events, self.bad, self.records, self.history = [], [], [], []
         try:

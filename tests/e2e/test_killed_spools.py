@@ -100,7 +100,9 @@ def test_an_agent_ships_each_record_once(hub, tmp_path):
     with killed(COMMAND, *run):
         logged(hub, 3001)
     for first in (4000, 4500):
-        append(range(first, first + 500))
+        append(range(first, first + 250))
+        (tmp_path / "in.csv").rename(tmp_path / f"in.csv.{first}")
+        append(["n", *range(first + 250, first + 500)])
         with killed(COMMAND, *run) as process:
             assert process.wait(PATIENCE) == 0
     assert logged(hub) == [*range(5, 5000)]

@@ -16,7 +16,7 @@ from activebroker.core.errors import ConnectorFailed, error_line
 from activebroker.events import JSON, EventType
 from activebroker.io import Context, Position, Records, Url
 from activebroker.io.driver.monitor import FIRST_WAIT, LONGEST_WAIT, is_final
-from activebroker.io.files.finisher import FinalSource
+from activebroker.io.files.finisher import FinalSource, PeriodicSource
 from activebroker.io.schemes import source_at
 from activebroker.io.source import ColumnarSource, MeasurableSource
 from activebroker.io.url import BUCKETS, FILE, POSTGRESQL, BuiltInUrl
@@ -76,6 +76,11 @@ class Input(MeasurableSource, ColumnarSource):
         """No later run continues it. Call this before it is opened."""
         if self.url.scheme == FILE:
             self.inner = FinalSource(self.url)
+
+    def make_periodic(self) -> None:
+        """A later run continues it, perhaps after a rotation. Call this before it is opened."""
+        if self.url.scheme == FILE and not self.is_endless:
+            self.inner = PeriodicSource(self.url)
 
     def end(self) -> None:
         """Nothing more is written to the files that a final input follows."""

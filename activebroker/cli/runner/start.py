@@ -91,6 +91,8 @@ def _run(
         for each in inputs:
             if job.final:
                 each.make_final()
+            elif job.spool is not None and not job.acts_at_the_end:
+                each.make_periodic()
             _check_exists(each, reporter)
         if (type := job.event_type(inputs, saved, reporter)) is None:
             if output is not None:

@@ -1,4 +1,4 @@
-"""Ends a source that follows files, once they are known to be complete."""
+"""Ends a source that follows files, once they are complete or it has caught up with them."""
 
 from __future__ import annotations
 
@@ -33,6 +33,19 @@ class FinalSource(FileSource):
         else:
             listing = Listing(self.url.path)
             self._feed = Finisher(listing, self._options, positions, self.is_complete)
+
+
+class PeriodicSource(FinalSource):
+    """For a command that runs again and again without `follow`. A single file may be a log that is
+    rotated between two runs, so it has the positions of a followed file."""
+
+    def _open(self, positions: Mapping[str, Position]) -> None:
+        listing = Listing(self.url.path)
+        is_single = not is_stream(self.url.path) and listing.path.is_file()
+        if is_single and all("cursor" in each for each in positions.values()):
+            self._feed = CatchUp(listing, self._options, positions, self.is_complete)
+        else:
+            super()._open(positions)
 
 
 class Finisher(Follower):
@@ -76,3 +89,18 @@ class Finisher(Follower):
             or any(not e.is_committed or (e.waits_until or 0) > now for e in self._tracks.values())
             or any(now - each.seen_at < SETTLING for each in self._memory.starts.values())
         )
+
+
+class CatchUp(Finisher):
+    """Also ends while its file grows, and then leaves an unfinished line to the next run."""
+
+    _sizes: list[int] | None = None  # at the first look
+
+    def _look(self) -> None:
+        sizes = [each.st_size for each in self._listing.files().values()]
+        if self._sizes is None:
+            self._sizes = sizes
+        if self._has_planned_all and sizes != self._sizes:
+            self._is_over = True
+        else:
+            super()._look()

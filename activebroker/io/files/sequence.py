@@ -114,7 +114,11 @@ class FileSequence(Feed):
                 return self._read(name, cursor, demand)
             self.close()
             if cursor.size >= 0 or not cursor.offset:
-                log.warning("%r was replaced, and is read from its beginning.", shown(name))
+                log.warning(
+                    "%r was replaced, and is read from its beginning. If it is a rotated log, use "
+                    "follow=true, or lines may be missed or repeated.",
+                    shown(name),
+                )
                 with suppress(Replaced):
                     return self._read(name, Cursor(cursor.name), demand)
         except FileNotFoundError:
