@@ -81,7 +81,7 @@ class Channel(Wrapper[blocking.Channel[T]]):
             self,
             name: str | None = None,
             *,
-            keep: bool = False,
+            keep: bool | None = None,
             offers: Predicate | str | None = None,
         ) -> Opening[Supplier[T]]: ...
         @overload

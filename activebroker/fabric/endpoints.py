@@ -52,13 +52,17 @@ class Endpoints(Generic[T]):
         raise NotImplementedError
 
     def supplier(
-        self, name: str | None = None, *, keep: bool = False, offers: Predicate | str | None = None
+        self,
+        name: str | None = None,
+        *,
+        keep: bool | None = None,
+        offers: Predicate | str | None = None,
     ) -> Supplier[T]:
         """Open a supplier, to publish events to this channel.
 
         With `keep`, closing the supplier does not end its stream, not even at the end of a `with`
         block or of the process: filters at brokers keep their state for the next supplier with this
-        `name`.
+        `name`. That is the default in a process with a spool, whose next run continues the stream.
 
         `offers` is a condition that all its events satisfy, such as "region = 'eu'"; `publish`
         refuses others. Filters and subscriptions whose predicates exclude it are not connected to
@@ -66,8 +70,9 @@ class Endpoints(Generic[T]):
 
         Raises NameTaken, Closed, InvalidOption, or, on a derived channel, InvalidFilter.
         """
-        check_keep(keep)
-        if keep and not name:
+        has_spool = isinstance(self._membership, SpooledMembership)
+        check_keep(keep := has_spool if keep is None else keep)
+        if keep and not (name or has_spool):
             raise InvalidOption("A supplier that is kept needs a name: supplier(name, keep=True).")
         offer = None if offers is None else Offer(offers, self.type)
         if isinstance(membership := self._membership, SpooledMembership) and self.parent is None:

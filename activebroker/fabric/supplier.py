@@ -175,6 +175,7 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
 
         With `keep`, by default that of `Channel.supplier`, the stream does not end: the next
         supplier of this name continues with that state. This waits for the acknowledgement.
+        A supplier with a spool is kept by default, and has to wait only for its disk.
 
         Waits until its events are taken. Raises as `flush` does: DeadlineExceeded once nothing was
         taken for 10 seconds; the events are still delivered then, as long as the fabric is open.

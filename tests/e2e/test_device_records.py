@@ -4,6 +4,7 @@ import socket
 import time
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
 
 import pytest
 from http_for_tests import KEY, Metrics, client, served
@@ -94,6 +95,35 @@ def test_a_members_device_is_its_own_and_operators_see_it(tmp_path, monkeypatch)
         monkeypatch.setattr("signal.signal", lambda *_: None)
         run("pub", "readings", f"[{records}]", "--offers", "n > 0", code=1)
         assert [next(events).content.n for _ in range(2)] == [5, 6]
+
+
+@pytest.mark.slow(ci=True)
+def test_devices_that_exit_cleanly_are_awaited_and_asked(tmp_path):
+    @contextmanager
+    def opened(site):
+        with (
+            ab.connect(
+                fabric.address, KEY, spool=ab.Spool(tmp_path / site, keep_seconds=600)
+            ) as own,
+            own.channel("readings", Reading).supplier(None if site == "rome" else site) as supplier,
+        ):
+            yield supplier
+
+    with served() as fabric:
+        readings = fabric.channel("readings", Reading)
+        window = Aggregate(Tumbling(10), time="n", size=Count())
+        results = iter(readings.derive(window).subscribe(timeout=30))
+        for numbers in [0], range(1, 25):
+            for site in "oslo", "rome":
+                with opened(site) as supplier:
+                    supplier.publish_batch([Reading(site, n) for n in numbers])
+                    supplier.flush(acknowledged=True)
+        assert [next(results).content.size for _ in range(2)] == [20, 20]
+        past = readings.subscribe(since=datetime(2020, 1, 1, tzinfo=UTC), where="n = 3", timeout=30)
+        with opened("rome") as supplier:
+            assert next(iter(past)).content == Reading("rome", 3)
+            supplier.close(keep=False)
+            until(lambda: list(devices(fabric)) == ["oslo"])
 
 
 @contextmanager

@@ -240,7 +240,7 @@ def test_earlier_streams_suppliers_without_a_spool_and_refusals(site, caplog):
         ask(readings, "exact")
     spool = ab.Spool(site.path / "pump", keep_seconds=3600)
     device = site.enter_context(ab.connect(site.hub.address, key=site.hub.key, spool=spool))
-    with device.channel("readings", ab.Json).supplier("pump") as supplier:
+    with device.channel("readings", ab.Json).supplier("pump", keep=False) as supplier:
         supplier.publish({"n": 1})
     supplier = device.channel("readings", ab.Json).supplier("pump")
     supplier.publish({"n": 2})
@@ -261,6 +261,6 @@ def test_earlier_streams_suppliers_without_a_spool_and_refusals(site, caplog):
     assert take(subscription, 1) == [3]
     await_states(site.fabric, pump="answered", plain="no spool")
     assert "without a spool: 'plain'" in caplog.text
-    supplier.close()
+    supplier.close(keep=False)
     device.channel("readings", ab.Json).supplier("pump").publish({"n": 5})
     assert take(subscription, 1) == [5]

@@ -86,7 +86,8 @@ def pub(
     with take_part("pub", address, key, limits, spool_of(spool), heartbeat) as fabric:
         opened = open_channel(fabric, channel, event_type)
         type = JSON if opened.type.untyped else opened.type
-        with opened.supplier(name, keep=name is not None, offers=offers) as supplier:
+        keep = name is not None or spool is not None
+        with opened.supplier(name, keep=keep, offers=offers) as supplier:
             before = supplier.published  # by earlier runs with the spool
             try:
                 for records in _literal(file) if _is_json(file) else _read(file, settings, type):
