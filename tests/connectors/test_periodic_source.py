@@ -37,7 +37,8 @@ def test_a_run_ends_though_its_file_grows_and_splits_no_line(tmp_path):
     append(path := tmp_path / "app.jsonl", data[:100])
     with Reading(path, kind=PeriodicSource) as first:
         while first.step(0.1) is not None:
-            assert (size := path.stat().st_size) < len(data)
+            size = path.stat().st_size
+            assert size < len(data)
             append(path, data[size : size + 101])
     append(path, data[path.stat().st_size : -1])
     assert first.numbers and first.numbers + run(path, first).numbers == [*range(200)]
@@ -51,5 +52,6 @@ def test_a_complete_file_is_read_once(tmp_path, name):
     else:
         texts = {"a.json": b"[%s]" % lines(1), "a.csv": b"n,text\n1,x"}
         path.write_bytes(packed(texts.get(name, lines(1)), name))
-    assert (first := run(path)).numbers == [1]
+    first = run(path)
+    assert first.numbers == [1]
     assert run(path, first).numbers == []
