@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from activebroker.core.decoding import decode_json
 from activebroker.core.errors import AccessDenied, EventRefused, InvalidOption
 from activebroker.events import JSON, Batch, EventType, TypeDescription, schema_of
 from activebroker.matching.assumptions import contradicts
@@ -98,7 +99,7 @@ def text_of(offer: str) -> str:
 @lru_cache(maxsize=REMEMBERED)
 def _alternatives(offer: str) -> tuple[tuple[str, str], ...] | None:
     try:
-        found = msgspec.json.decode(offer, type=tuple[tuple[str, str], ...])
+        found = decode_json(offer, type=tuple[tuple[str, str], ...])
     except msgspec.DecodeError:
         return None
     return found if len(found) <= MOST_ALTERNATIVES else None

@@ -38,7 +38,7 @@ INTERNAL = {
     "#everything": "activebroker.filters.filter:Everything",
     "#final_aggregate": "activebroker.windows.aggregate:FinalAggregate",
     "#function": "activebroker.filters.filter:FunctionFilter",
-    "#joined": "activebroker.filters.runners.join_runner:ParentsEvent",
+    "#joined": "activebroker.events.event:ParentsEvent",
     "#journal": "activebroker.filters.statedict:_read",
     "#key_function": "activebroker.filters.event_time.key_function:KeyFunction",
     "#member": "activebroker.filters.shipping.each:Member",

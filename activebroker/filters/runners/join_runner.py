@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from activebroker.events import Batch, Event
-from activebroker.events.event import ParentsEvent  # stored states name it in this module
+from activebroker.events.event import ParentsEvent
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.runner import FilterRunner
 from activebroker.filters.shipping.payload import Payload
