@@ -118,7 +118,7 @@ FOUND = {
     "a subscriber does not wait for its fields": (27, F.FIELDS, F.PUSHDOWN, F.PROJECTED),
     "an upgrade does not wait for its new fields": (1, F.PROJECTED, F.UPGRADE),
     "a spool stores its cursor before the acknowledgement": (6, F.SPOOL, F.LOG),
-    "an absent device holds no watermark": (0, F.SPOOL, F.WINDOW),
+    "an absent device holds no watermark": (2, F.SPOOL, F.WINDOW),
 }
 
 
