@@ -159,9 +159,13 @@ LOGS = {
 
 
 RESEEDED = {
-    "hooks are called while a recovered filter repeats": 9,
+    "hooks are called while a recovered filter repeats": 11,
     "an update that comes again counts again": 2,
-    "a base replaces entries that it does not have": 19,
+    "a filter goes on before its new parameters are saved": 1,
+    "suspects are tried together": 1,
+    "a block is retired with entries that count": 3,
+    "a relay below does not know what its subscribers have": 1,
+    "output leaves before it is saved": 4,
 }
 
 
