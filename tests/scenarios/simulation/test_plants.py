@@ -166,6 +166,7 @@ RESEEDED = {
     "a block is retired with entries that count": 3,
     "a relay below does not know what its subscribers have": 1,
     "output leaves before it is saved": 4,
+    "a log takes again what came after its checkpoint": 40,
 }
 
 
