@@ -86,13 +86,16 @@ FOUND = {
     "no supplier is ever idle": 8,
     "decisions are not saved before they take effect": 4,
 }
+RESEEDED = {
+    "a filter recovers during a hand-over below it": 1,
+    "a recovered filter decides before its suppliers have resent": 6,
+}
 
 
 @pytest.mark.slow(sample=3)
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_in_event_time_is_found(name):
-    by = 1 if name == "a filter recovers during a hand-over below it" else 0
-    assert found(reseeded(draw(FIRST + FOUND[name]), by), PLANTS[name])
+    assert found(reseeded(draw(FIRST + FOUND[name]), RESEEDED.get(name, 0)), PLANTS[name])
 
 
 @pytest.mark.slow
