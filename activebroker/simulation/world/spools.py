@@ -15,7 +15,7 @@ from activebroker.simulation.model.logs import FAILING, FULL, MemoryLog
 from activebroker.simulation.world.source_readers import Process, Requests
 from activebroker.simulation.world.timeline import Course
 from activebroker.spool.forwarder import IDLE, Forwarder
-from activebroker.spool.lane import Lane, lane_name
+from activebroker.spool.lane import LANES, Lane, lane_name
 from activebroker.spool.lanes import Lanes
 from activebroker.spool.options import Spool
 
@@ -39,10 +39,12 @@ class MemoryStorage:
     def save(self, name: str, data: bytes | None) -> None:
         if data is None:
             self.blobs.pop(name, None)
-        elif self.fault != FULL:
+        elif self.fault == FULL and not name.startswith(LANES):  # those fit in a folder's reserve
+            raise LogUnavailable("full disk")
+        else:
             self.blobs[name] = data
-        if self.fault == FAILING or (self.fault and data is not None):
-            raise LogUnavailable(f"{self.fault} disk")
+        if self.fault == FAILING:
+            raise LogUnavailable("failing disk")
 
     def log(self, name: str, type: EventType) -> MemoryLog:
         return self.logs.setdefault(name, MemoryLog(skips=True))
