@@ -371,6 +371,7 @@ class Orders:
                 stage.replay.resume(start.checkpoint.saved, self._context.registry)
             if state := start.checkpoint.state:
                 self._stages.holds.recover(stage, state, partial(spooled.restored, spec.id))
+        spooled.settle(spec, start)
 
     def _start(self, stage_id: int) -> None:
         """Start a stage once its filter is loaded, the blocks of its state are here, and the

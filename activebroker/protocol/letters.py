@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 from activebroker.events import TypeDescription
-from activebroker.protocol.specs import Offset, Request
+from activebroker.protocol.specs import Offset, Offsets, Request
 from derivation.protocol import Message
 
 MOST_LETTERS, MOST_BYTES = 10_000, 16 << 20  # that a channel keeps
@@ -65,6 +65,8 @@ class LettersPosted(Message, frozen=True):
     failed: tuple[Failed, ...] = ()
     types: Types = {}
     replayed: Replayed | None = None
+    covered: Offsets = {}  # the inputs of a checkpoint that a spool has
+    resumed: tuple[str, ...] = ()  # streams that the stage reads again from there
 
 
 class Run(msgspec.Struct, frozen=True):

@@ -58,6 +58,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     durable: bool = False  # its fabric has data directories
     spooled: str = ""  # the name of its checkpoint in the spool of its process
     seed: Savepoint | None = None  # to continue from, if the spool has none
+    unsettled: tuple[str, ...] = ()  # streams with failures that this checkpoint may not cover
 
     @property
     def known_as(self) -> str:

@@ -15,6 +15,7 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.ledgers import ledger_of
 from activebroker.directory.model.channels import Derived, Inlet, Root, inputs_of
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.roles import Partitioner
@@ -44,7 +45,16 @@ def for_device(context: Context, channel: Derived, node: str, spec: StageSpec) -
             saved = tuple(each for each in last.saved if each.supplier in own)
             offsets = of_suppliers(last.inputs, own), of_suppliers(last.outputs, own)
             seed = Savepoint(envelope, Checkpoint(state, *offsets, saved))
+    if (ledger := ledger_of(context, channel)).tally.spans:
+        spec = replace(spec, unsettled=ledger.unsettled(devices_at(root, [context.members[node]])))
     return replace(spec, spooled=key_of(channel, channel.recovery.generation), seed=seed)
+
+
+def left(context: Context, channel: Derived, away: list[str]) -> None:
+    """A filter has moved without these devices, and gets their unacknowledged events again."""
+    if away and not is_at_suppliers(channel):
+        ledger = ledger_of(context, channel)
+        ledger.doubt(set(ledger.unsettled(set(away))))
 
 
 def check_fit(context: Context, channel: Derived, envelope: Envelope, nodes: Iterable[str]) -> None:

@@ -8,7 +8,7 @@ the spans in doubt, and a failure in a span that is in doubt is taken for a repe
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Protocol
 
 import msgspec
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from activebroker.core import decoding
 from activebroker.core.encoding import encoded
+from activebroker.core.streams import supplier_in
 from activebroker.events import TypeDescription
 from activebroker.protocol.letters import (
     MOST_BYTES,
@@ -31,7 +32,6 @@ from activebroker.protocol.letters import (
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 
 TALLY, LETTER, TYPE, SPAN = KINDS = "failures", "letter", "letter type", "failed span"
-RECENT_SPANS = 256  # that each report of a filter at a device is compared with
 MOST_SPANS = 10_000  # those of suppliers that never come back are never covered
 
 
@@ -80,7 +80,7 @@ class Span(msgspec.Struct):
     count: int
     letters: list[tuple[str, str, int, int]]  # filter, supplier, sequence number, number
     doubted: bool = False
-    passed: bool = False  # by a checkpoint, after the recovery
+    passed: bool = False  # by a checkpoint after the recovery, or perhaps by one in a spool
     part: str = ""  # see `Letter`
 
 
@@ -97,8 +97,8 @@ class Ledger:
 
     # --- reading ------------------------------------------------------------------------------
 
-    def page(self, after: int | None) -> Page:
-        """The counts, and the first letters after a number."""
+    def page(self, after: int | None, away: Collection[str] = ()) -> Page:
+        """The counts, and the first letters after a number. `away`: see `doubted`."""
         tally, kept = self.tally, self._of(LETTER)
         letters = () if after is None else a_page(self.letters(after))
         numbers = map(str, range(tally.last, tally.first - 1, -1))
@@ -106,7 +106,7 @@ class Ledger:
         return Page(
             *(tally.failed, len(kept), self._dropped, tally.replayed, tally.discarded),
             *(tally.last, newest, letters, self.types(letters)),
-            doubted=tuple(sorted(self.doubted() & {each.number for each in letters})),
+            doubted=tuple(sorted(self.doubted(away) & {each.number for each in letters})),
         )
 
     def letters(self, after: int) -> Iterator[Letter]:
@@ -119,16 +119,22 @@ class Ledger:
         names, known = {each.type: None for each in letters if each.type}, self._of(TYPE)
         return {name: decoding.decode(known[name], type=TypeDescription) for name in names}
 
-    def doubted(self) -> set[int]:
-        """The letters whose events may still be sent again, or have succeeded the second time."""
-        spans = self._all_spans().values() if self.tally.doubts else ()
-        return {each[3] for span in spans if span.doubted for each in span.letters}
+    def doubted(self, away: Collection[str] = ()) -> set[int]:
+        """The letters whose events may still be sent again, or have succeeded the second time.
+        The devices that are `away` will continue from their last checkpoints."""
+        spans = self._all_spans().values() if self.tally.doubts or away else ()
+        unsure = (span for span in spans if span.doubted or supplier_in(span.stream) in away)
+        return {each[3] for span in unsure for each in span.letters}
+
+    def unsettled(self, suppliers: Collection[str]) -> tuple[str, ...]:
+        """The streams of these suppliers that have failures which no known checkpoint covers."""
+        streams = {span.stream for span in self._spans().values() if not span.passed}
+        return tuple(sorted(each for each in streams if supplier_in(each) in suppliers))
 
     # --- failures -----------------------------------------------------------------------------
 
-    def post(self, failures: Iterable[Failed], types: Types, repeats: bool = False) -> None:
-        """`repeats`: any recent failure may be among these, even if it is not in doubt."""
-        tally, doubted = self.tally, self._recent() if repeats else self._doubted()
+    def post(self, failures: Iterable[Failed], types: Types) -> None:
+        tally, doubted = self.tally, self._doubted()
         for name, each in types.items():
             if name not in self._of(TYPE):
                 self._put(TYPE, name, each)
@@ -147,11 +153,14 @@ class Ledger:
                 self._delete(SPAN, str(tally.spans - MOST_SPANS))
         self._save()
 
-    def doubt(self) -> None:
-        """The filter is recovered from its last checkpoint."""
-        if spans := self._spans():
+    def doubt(self, streams: Collection[str] | None = None) -> None:
+        """The filter is recovered from its last checkpoint; or only for some `streams` of devices.
+        A spool may not send these events again, so their letters are never withdrawn."""
+        is_all = streams is None
+        spans = {n: e for n, e in self._spans().items() if streams is None or e.stream in streams}
+        if spans:
             for name, span in spans.items():
-                self._put(SPAN, name, replace(span, doubted=True))
+                self._put(SPAN, name, replace(span, doubted=True, passed=span.passed or not is_all))
             self.tally.doubts = True
             self._save()
 
@@ -176,7 +185,8 @@ class Ledger:
             if at < span.upto:
                 doubts |= span.doubted
             elif repeated and not withdraws and any(str(n) in self._of(LETTER) for n in numbers):
-                self._put(SPAN, name, replace(span, passed=True))
+                if not span.passed:
+                    self._put(SPAN, name, replace(span, passed=True))
                 doubts = True
             else:
                 self._delete(SPAN, name)
@@ -245,12 +255,6 @@ class Ledger:
         """In the order of their ends."""
         spans = [(n, decoding.decode(v, type=Span)) for n, v in self._of(SPAN).items()]
         return dict(sorted(spans, key=lambda each: (each[1].upto, int(each[0]))))
-
-    def _recent(self) -> dict[str, Span]:
-        last, kept = self.tally.spans, self._of(SPAN)
-        names = (name for name in map(str, range(last - RECENT_SPANS, last + 1)) if name in kept)
-        spans = {name: decoding.decode(kept[name], type=Span) for name in names}
-        return {name: span for name, span in spans.items() if span.part == self._part}
 
     def _doubted(self) -> dict[str, Span]:
         spans = self._spans() if self.tally.doubts else {}

@@ -289,6 +289,7 @@ class Moves:
         yield from self._carry_out(planned)
         if channel.root.devices:
             context.recorder.update(channel)
+            device_filters.left(context, channel, away)
             device_filters.prune(context, channel.root, planned.old_stages)
 
     def offload(self, body: Offload) -> Change[None]:

@@ -9,6 +9,8 @@ from activebroker.core.errors import Cause, ReplayFailed
 from activebroker.core.streams import MERGED
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.device_filters import absent
+from activebroker.directory.engine.ledgers import ledger_of
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Junction, inputs_of
 from activebroker.directory.model.dead_letter_ledger import SPAN, Ledger, Remains, a_page
@@ -16,7 +18,6 @@ from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
 from activebroker.directory.model.roles import Keeper, Log
-from activebroker.directory.model.spools import is_at_suppliers
 from activebroker.events import projection_of
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.letters import (
@@ -34,27 +35,29 @@ from predicate_extract.algebra.projection import Projection, covers
 
 
 def posted(context: Context, body: LettersPosted) -> None:
-    """Take the failures of a stage, or what has come of a replay."""
+    """Take the failures of a stage, what has come of a replay, or what a spool covers."""
     channel = context.graph.channels.get(body.channel)
     if not isinstance(channel, Derived) or body.stage <= max(
         channel.recovery.born, channel.recovery.fenced
     ):
         return  # the stage is of an earlier channel, or its successor gets these events again
-    ledger = _ledger(context, channel)
+    ledger = ledger_of(context, channel)
     if body.failed:
-        # The directory does not know from which checkpoint a filter at a device has restarted.
-        repeats = bool(channel.root.devices) and is_at_suppliers(channel)
-        ledger.post(body.failed, body.types, repeats and channel.envelope.alignment is None)
+        ledger.post(body.failed, body.types)
         if isinstance(channel, Keeper) and (letters := body.failed[-1].letters):
             channel.last_error = letters[-1].error
     if body.replayed is not None:
         ledger.replayed(body.replayed)
+    if body.covered:
+        ledger.cover(body.covered, exactly=False)
+    if body.resumed:
+        ledger.doubt(body.resumed)
 
 
 def checkpointed(context: Context, channel: Derived, replayed: Replayed | None) -> None:
     """A filter has a new checkpoint, which has the effects of what was `replayed`."""
     if replayed is not None or context.records.of(SPAN, channel.whole.name):
-        ledger = _ledger(context, channel)
+        ledger = ledger_of(context, channel)
         released = 0 if channel.checkpoint is None else channel.checkpoint.released
         ledger.cover(inputs_of(channel) | {MERGED: (0, released)}, exactly=channel.envelope.commits)
         if replayed is not None:
@@ -63,12 +66,12 @@ def checkpointed(context: Context, channel: Derived, replayed: Replayed | None) 
 
 def recovered(context: Context, channel: Derived) -> None:
     """A filter is about to continue from its last checkpoint."""
-    _ledger(context, channel).doubt()
+    ledger_of(context, channel).doubt()
 
 
 def begun_anew(context: Context, channel: Derived) -> None:
     """A filter that was stopped is not given its last events again: only a replay does that."""
-    _ledger(context, channel).forget_spans()
+    ledger_of(context, channel).forget_spans()
 
 
 def closed(context: Context, channel: Channel) -> None:
@@ -78,14 +81,15 @@ def closed(context: Context, channel: Channel) -> None:
 
 def read(context: Context, body: ReadLetters, done: Done) -> None:
     channel = context.graph.channels.get(body.channel)
-    done(None if channel is None else _ledger(context, channel).page(body.after), None)
+    away = () if channel is None or body.after is None else _away(context, channel)
+    done(None if channel is None else ledger_of(context, channel).page(body.after, away), None)
 
 
 def discard(context: Context, body: DiscardLetters) -> Change[int]:
     """Raises UnknownChannel."""
     channel = context.graph.channels.get(body.channel) or channel_named(context.graph, body.channel)
     yield from ()
-    return _ledger(context, channel).discard(body.numbers)
+    return ledger_of(context, channel).discard(body.numbers)
 
 
 def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Round]:
@@ -110,12 +114,21 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
         )
     ledger = Ledger(context.records, channel.name)
     upto = ledger.tally.last if body.upto is None else body.upto
-    named, doubted = set(body.numbers or ()), ledger.doubted()
+    away = _away(context, channel)
+    named, doubted = set(body.numbers or ()), ledger.doubted(away)
+    has_state = channel.envelope.stateful or channel.envelope.lineage.carries
+
+    def is_due(letter: Letter) -> bool:
+        if body.numbers is not None:
+            return letter.number in named
+        # Another device lacks the state that is in the spool. Without any, the error below tells.
+        waits = has_state and letter.supplier in away and bool(channel.stages)
+        return letter.number not in doubted and not waits
+
     letters = a_page(
         each
         for each in takewhile(lambda each: each.number <= upto, ledger.letters(body.after))
-        if each.type
-        and (each.number not in doubted if body.numbers is None else each.number in named)
+        if each.type and is_due(each)
     )
     if not letters:
         return Round(0, upto, upto)
@@ -165,11 +178,11 @@ def _is_below_log(channel: Channel) -> bool:
     return any(isinstance(each, Log) or _is_below_log(each) for each in sources)
 
 
-def _ledger(context: Context, channel: Channel) -> Ledger:
-    """The last step of a plan keeps the letters of all its steps."""
-    if not isinstance(channel, Derived) or (whole := channel.outer) is None:
-        return Ledger(channel.remains or context.records, channel.name)
-    return Ledger(whole.remains or context.records, whole.name, channel.name)
+def _away(context: Context, channel: Channel) -> set[str]:
+    """The absent devices that have checkpoints of a filter, or of its hidden parts."""
+    if not isinstance(channel, Derived) or channel.closed:
+        return set()
+    return {name for each in (channel, *channel.inner) for name in absent(context, each)}
 
 
 def _by_stage(channel: Derived, letters: Iterable[Letter]) -> list[tuple[Stage, list[Letter]]]:

@@ -5,7 +5,7 @@ or the code upgraded. So these filters commit their output (see `stage/output_co
 their predicate is all they do. A checkpoint goes three steps, of which most need only the second:
 
 1. The directory stores the dead letters that were posted before it.
-2. The driver writes it into the spool.
+2. The driver writes it into the spool. The directory hears that those failures will not recur.
 3. During a move, the directory stores it, too.
 """
 
@@ -25,6 +25,7 @@ from activebroker.node.dataplane.state_transfer import BlockHolds
 from activebroker.node.effects import ChangeFilter, SnapshotStage, UseSpool
 from activebroker.node.inputs import SpoolUsed, StageChanged, StateFailed, StateSnapshotted
 from activebroker.protocol.blocks import blocks_of
+from activebroker.protocol.letters import LettersPosted
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.orders import PruneSpool
 from activebroker.protocol.specs import Checkpoint, merged
@@ -41,6 +42,7 @@ class _Spooled:
     is_moving: bool  # the directory needs its checkpoints
     whole: Checkpoint | None = None  # the last one
     taken: CheckpointTaken | None = None  # which is under way
+    follows_letters: bool = False  # that one does
     # What follows the answer of the spool, and of the directory; and the next look at the stage.
     on_spool: Callable[[SpoolUsed], None] | None = None
     on_stored: Step | None = None
@@ -109,6 +111,14 @@ class SpooledStages(dict[int, _Spooled]):
         own.steps = [SnapshotStage(spec.id, blocks_of(start.checkpoint.state))]
         return spec
 
+    def settle(self, spec: StageSpec, start: Savepoint | None) -> None:
+        """Tell the directory which failed events come again: they may succeed this time."""
+        if spec.unsettled and (stage := self._plane.stages.get(spec.id)) is not None:
+            inputs = {} if start is None else dict(start.checkpoint.inputs)
+            posted = LettersPosted(spec.channel, spec.id, covered=inputs, resumed=spec.unsettled)
+            self._context.send(self._context.directory, posted, ())
+            stage.checkpointer.note_letters()  # no checkpoint passes them before that is stored
+
     def is_resuming(self, id: int) -> bool:
         return id in self and bool(self[id].steps)
 
@@ -141,10 +151,12 @@ class SpooledStages(dict[int, _Spooled]):
     def save(self, stage: Stage, taken: CheckpointTaken) -> None:
         own, new = self[stage.spec.id], taken.checkpoint
         counts = any(count >= COUNTED for _, count in new.inputs.values())
-        if own.whole or stage.output.commits or new.saved or counts:  # else a replay is enough
+        own.follows_letters = stage.checkpointer.follows_letters
+        # Without any of these, a replay is enough.
+        if own.whole or stage.output.commits or new.saved or counts or own.follows_letters:
             new = own.whole = merged(own.whole, new)
         own.taken = replace(taken, checkpoint=new)
-        if stage.checkpointer.follows_letters:
+        if own.follows_letters:
             own.on_stored = partial(self._write, stage)
             empty = CheckpointTaken(taken.makes, taken.stage, Checkpoint({}, {}, {}), spooled=True)
             self._context.send(self._context.directory, empty, ())
@@ -181,6 +193,10 @@ class SpooledStages(dict[int, _Spooled]):
             return
         if own.is_moving:
             self._holds.offer(stage)
+        elif own.follows_letters and own.whole is not None:
+            spec, inputs = stage.spec, dict(own.whole.inputs)
+            posted = LettersPosted(spec.channel, spec.id, covered=inputs)
+            self._context.send(self._context.directory, posted, ())
         own.retry_at, own.on_look = 0.0, partial(self._finish, stage.spec.id)
         self._plane.touch(stage.spec.id)
 
