@@ -59,6 +59,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     spooled: str = ""  # the name of its checkpoint in the spool of its process
     seed: Savepoint | None = None  # to continue from, if the spool has none
     unsettled: tuple[str, ...] = ()  # streams with failures that this checkpoint may not cover
+    awaited: tuple[str, ...] = ()  # subscribers that have yet to join a restarted fabric
 
     @property
     def known_as(self) -> str:

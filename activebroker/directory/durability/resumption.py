@@ -68,6 +68,7 @@ class Resumption:
             self._leases.orphan(channel)
             if inlets:
                 channel.recovery.awaits, self._awaited[channel] = True, inlets
+                channel.recovery.expected = tuple(inlets)
             if channel.stages:
                 self._waiting[channel] = inlets
                 self._scheduler.park(channel, "the fabric has restarted")
@@ -145,6 +146,7 @@ class Resumption:
         self._routing.changed(None)
         awaited, self._awaited = self._awaited, {}
         for channel, inlets in awaited.items():
+            channel.recovery.expected = ()
             for inlet in inlets:  # the next restart does not wait for one that has not come back
                 self._context.recorder.subscription(channel, inlet)
             yield from self._wiring.await_no_more(channel.name)

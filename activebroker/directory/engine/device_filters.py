@@ -47,7 +47,10 @@ def for_device(context: Context, channel: Derived, node: str, spec: StageSpec) -
             seed = Savepoint(envelope, Checkpoint(state, *offsets, saved))
     if (ledger := ledger_of(context, channel)).tally.spans:
         spec = replace(spec, unsettled=ledger.unsettled(devices_at(root, [context.members[node]])))
-    return replace(spec, spooled=key_of(channel, channel.recovery.generation), seed=seed)
+    # A device that has restarted together with the fabric does not know whom it served.
+    awaited = tuple(f"inlet {id}" for id in channel.recovery.expected if id not in channel.inlets)
+    key = key_of(channel, channel.recovery.generation)
+    return replace(spec, spooled=key, seed=seed, awaited=awaited)
 
 
 def left(context: Context, channel: Derived, away: list[str]) -> None:

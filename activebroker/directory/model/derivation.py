@@ -73,6 +73,7 @@ class Recovery:
     generation: int = 0  # tells its checkpoints from those of earlier filters and earlier stays
     moved_as: Envelope | None = None  # the version that has made `start`, before it came to them
     behind: tuple[str, ...] = ()  # those that have missed an upgrade
+    expected: tuple[int, ...] = ()  # the subscriptions from before a restart, while they have time
 
 
 @dataclass(slots=True)
