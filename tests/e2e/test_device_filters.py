@@ -363,3 +363,25 @@ def test_tables_numbered_batches_and_shared_objects(site: Site) -> None:
     assert stored(known) == [3, 13]
     assert stored(summed, "job") == [5, 10]
     assert stored(summed, "a") == stored(shared, "a") == sums(20)
+
+
+@pytest.mark.parametrize("moves", [False, True])
+def test_only_letters_that_the_spool_does_not_cover_are_in_doubt(site: Site, moves: bool) -> None:
+    failing = site.logged(lambda r: 1 / (r.n % 10) > 0, "failing")
+
+    def doubts() -> list[bool]:
+        return [each.in_doubt for each in failing.errors]
+
+    device = Device(site, "a")
+    device.send(10)
+    device("globals().update(is_full=True), publish(11)")
+    until(lambda: doubts() == [False, False], "the second letter is posted")
+    site.lose(device)
+    assert doubts() == [False, True]
+    if moves:
+        failing.move("hub")
+        assert doubts() == [False, True]
+    device.start()
+    device.send(20)
+    assert doubts() == [False, False]
+    assert stored(failing) == [n for n in range(20) if n % 10]
