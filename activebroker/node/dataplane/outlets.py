@@ -13,7 +13,7 @@ from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
 from activebroker.core.limits import FLOW_CREDIT_BYTES
-from activebroker.core.timeouts import PROGRESS_INTERVAL, SUBSCRIBER_RETURN_TIMEOUT
+from activebroker.core.timeouts import PROGRESS_INTERVAL
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import COUNTED, Chunk, Interest
 from activebroker.matching.rights import redacted
@@ -119,9 +119,6 @@ class Outlets:
         numbers = is_filter and not stage.sequenced
         outlet = Outlet(stage.id, stage.channel, None, self._carry, numbers)
         outlet.is_filter = is_filter
-        if any(each not in self.awaited.get(stage.channel, ()) for each in stage.awaited):
-            outlet.awaited.update(dict.fromkeys(stage.awaited))
-            self._context.effects.append(SetTimer("awaited", SUBSCRIBER_RETURN_TIMEOUT))
         return self._add(outlet, major=not outlet.is_filter)
 
     def _add(self, outlet: Outlet, major: bool) -> Outlet:

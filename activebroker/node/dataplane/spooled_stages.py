@@ -18,11 +18,13 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from activebroker.core.timeouts import SUBSCRIBER_RETURN_TIMEOUT
 from activebroker.matching import COUNTED
+from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.state_transfer import BlockHolds
-from activebroker.node.effects import ChangeFilter, SnapshotStage, UseSpool
+from activebroker.node.effects import ChangeFilter, SetTimer, SnapshotStage, UseSpool
 from activebroker.node.inputs import SpoolUsed, StageChanged, StateFailed, StateSnapshotted
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.letters import LettersPosted
@@ -110,6 +112,11 @@ class SpooledStages(dict[int, _Spooled]):
             return replace(spec, envelope=old)
         own.steps = [SnapshotStage(spec.id, blocks_of(start.checkpoint.state))]
         return spec
+
+    def await_subscribers(self, outlet: Outlet, names: tuple[str, ...]) -> None:
+        if any(each not in outlet.awaited for each in names):
+            outlet.awaited.update(dict.fromkeys(names))
+            self._context.effects.append(SetTimer("awaited", SUBSCRIBER_RETURN_TIMEOUT))
 
     def settle(self, spec: StageSpec, start: Savepoint | None) -> None:
         """Tell the directory which failed events come again: they may succeed this time."""

@@ -83,6 +83,7 @@ class Stages:
         elif spec.checkpoint is None:
             inlet.came = dict(self.filtered.get(spec.channel, {}))
         outlet = self._outlets.open_for(spec)
+        self.spooled.await_subscribers(outlet, spec.awaited)
         if not spec.recovers and spec.checkpoint is None:
             # Its subscribers may have stayed, and would take lower counts for repetitions.
             made = self.made.get(spec.channel, {}).items()
