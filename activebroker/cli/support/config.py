@@ -14,6 +14,7 @@ _EXPECTED = {
     str: "a string in quotes",
     Path: "a path in quotes",
     int: "a positive integer, without quotes",
+    float: "a number, without quotes",
     bool: "true or false, without quotes",
 }
 
@@ -57,6 +58,8 @@ def _value(path: Path, key: str, value: Any, kind: type) -> Any:
         if value not in (choices := [each.value for each in kind]):
             text = f"{path}: {key} is {' or '.join(map(repr, choices))}"
             raise InvalidOption(f"{text}; got {shortened(repr(value), 200)}.", option=key)
+        return value
+    if kind is float and type(value) is int:
         return value
     if type(value) is kind and not (type(value) is int and value < 1):
         return value

@@ -70,11 +70,11 @@ def test_it_takes_every_option(file):
     file.write_text("listen = 'x'")
     spelt = {bool: "true", int: "9"}
     assert options(file)["compression"] is None  # a boolean, whose default is automatic
-    defaults = options(file) | {"compression": False, "gateway": False}
+    defaults = options(file) | {"compression": False, "gateway": False, "heartbeat": 1}
     names = inspect.signature(broker).parameters.keys() - {"config", "context", "log_format"}
     file.write_text("".join(f"{n} = {spelt.get(type(defaults[n]), repr('y'))}\n" for n in names))
     file.chmod(0o600)
-    assert all(str(options(file)[name]).endswith(("True", "9", "y")) for name in names)
+    assert all(str(options(file)[name]).endswith(("True", "9", "9.0", "y")) for name in names)
 
 
 def test_it_takes_the_format_of_the_log(file):
