@@ -58,7 +58,7 @@ def break_moves(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(scope="module")
 def moving() -> int:
     """A seed with which something really moves."""
-    small = (seed for seed in range(1000) if len(draw(seed).job.links) == 1)
+    small = (seed for seed in range(4800, 30_000) if len(draw(seed).job.links) == 1)
     short = (seed for seed in small if len(draw(seed).steps) < 9 and not draw(seed).faults)
     seeds = (seed for seed in short if any(step.do == "move" for step in draw(seed).steps))
     return next(s for s in seeds if run(draw(s), record=False).counts["initiator COMPLETED"])
