@@ -8,6 +8,7 @@ import sys
 from typing import Any, cast
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
 
 from activebroker.core.errors import Cause, Unreachable
 from activebroker.fabric.http_port import Http
@@ -61,6 +62,13 @@ class _Cork:
         else:
             self._write((self._head or b"") + data)
             self._head = b""
+
+
+class WebSocketConnection(WebSocketsSansIOProtocol):
+    def shutdown(self) -> None:
+        # uvicorn raises if the client has closed, and TLS has yet to end the connection.
+        if not self.transport.is_closing():
+            super().shutdown()
 
 
 class Connection(HttpToolsProtocol):

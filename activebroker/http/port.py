@@ -16,7 +16,13 @@ from activebroker.core.errors import ActiveBrokerError, InvalidOption
 from activebroker.fabric import Fabric
 from activebroker.fabric.http_port import Http, Server
 from activebroker.http.app import application
-from activebroker.http.connections import BACKLOG, KEEP_ALIVE_SECONDS, Connection, listening
+from activebroker.http.connections import (
+    BACKLOG,
+    KEEP_ALIVE_SECONDS,
+    Connection,
+    WebSocketConnection,
+    listening,
+)
 from activebroker.http.sessions import IDLE, Sessions
 from activebroker.runtime import Runtime
 
@@ -35,7 +41,7 @@ class Port(Server[Fabric]):
         config = uvicorn.Config(
             guarded,
             http=Connection,
-            ws="websockets-sansio",
+            ws=WebSocketConnection,
             ws_max_size=options.max_body,
             ws_per_message_deflate=False,  # it costs each connection 300 kB
             lifespan="off",
