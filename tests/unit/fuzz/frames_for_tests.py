@@ -126,6 +126,8 @@ class Drawn:
     def value(self, of: Any, depth: int = 0) -> Any:
         draw, origin = self._draw, get_origin(of)
         if origin in (typing.Union, types.UnionType):
+            if depth > 20 and types.NoneType in get_args(of):  # an interest has two further ones
+                return None
             return self.value(draw.choice(get_args(of)), depth)
         if origin is typing.Annotated:
             return self.value(get_args(of)[0], depth)
