@@ -40,6 +40,7 @@ from activebroker.node.effects import (
     Effect,
     EndSubscription,
     EndSupplier,
+    ExtendSubscription,
     ForgetPeer,
     GiveHelp,
     Knock,
@@ -62,6 +63,7 @@ from activebroker.node.effects import (
     TakeBacklog,
     Transmit,
     UnloadStage,
+    UseSpool,
 )
 from activebroker.node.inputs import FrameArrived, InletClosed, SourceDriven
 from activebroker.protocol.portions import EndHelp
@@ -353,11 +355,12 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
     node: set[type[Any]] = {
         Transmit, ForgetPeer, Knock, EndSubscription, DrainSupplier, EndSupplier, ResumeOutlet,
         UnloadStage, LeaveFabric, ShowFailures, Reply, SetTimer, CancelTimer, Depart,
-        StoreBlock, ReadBlock, DropBlocks, ReadAhead, TakeBacklog, StoreData, Advance,
+        StoreBlock, ReadBlock, DropBlocks, ReadAhead, TakeBacklog, StoreData, Advance, UseSpool,
     }  # fmt: skip
     assert instead(SwitchSubscription(1, 2), {}, Planted()) == [InletClosed(2)]
     assert instead(DriveSource(3, None), {}, Planted()) == [SourceDriven(3)]
-    others = LoadStage, Deliver, DeliverShared, SwitchSubscription, DriveSource
+    assert instead(ExtendSubscription(1, 2, "x"), {}, Planted()) == [InletClosed(2), InletClosed(1)]
+    others = LoadStage, Deliver, DeliverShared, SwitchSubscription, ExtendSubscription, DriveSource
     assert {*stage, *others, *node} == set(Effect.__args__)
     assert instead(CancelTimer("x"), {}, Planted()) is None
 

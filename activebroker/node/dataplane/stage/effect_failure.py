@@ -15,6 +15,7 @@ from activebroker.node.effects import (
     DeliverShared,
     DriveSource,
     Effect,
+    ExtendSubscription,
     GiveHelp,
     LoadStage,
     OpenLog,
@@ -54,6 +55,8 @@ def instead(
     match effect:
         case Deliver(inlet) | SwitchSubscription(_, inlet):
             return [InletClosed(inlet)]
+        case ExtendSubscription(whole, inlet):
+            return [InletClosed(inlet), InletClosed(whole)]
         case DeliverShared(ticket, _, inlets):
             return [*map(InletClosed, inlets), SharedConsumed(ticket)]
         case LoadStage(spec):
