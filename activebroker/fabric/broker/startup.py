@@ -322,8 +322,9 @@ def _claim(addresses: str, key: str, claim: Claim, waits: bool, fabric: str) -> 
     """Claim a name through the first broker that reaches the directory. One that answers may be cut
     off, or have been expelled. `waits`: for such a one to be back, if there is no other."""
     end = time.monotonic() + CONNECT_TIMEOUT
-    # Each question costs five round trips. But a claim that replaces cannot be taken back.
-    at_once = bool(addresses) and "," not in addresses and not claim.replace
+    # Each question costs five round trips. But a claim that replaces cannot be taken back, and a
+    # broker that this process has never met may have an older protocol.
+    at_once = claim.again and bool(addresses) and "," not in addresses and not claim.replace
     while True:
         for address in [addresses.strip()] if at_once else answering(addresses, key):
             hello = probe(address, key, CONNECT_TIMEOUT, claim)
