@@ -176,6 +176,7 @@ def test_a_running_program_outlives_its_hub(hub):
 
 
 def test_a_full_spool_makes_publish_wait(hub):
+    hub.run([0])  # the spool learns that the channel has a log, and will wait for it
     hub.stop()
     with hub.device(max_bytes=20_000, keep_seconds=1e6) as fabric:
         supplier = pump(fabric)
@@ -185,7 +186,9 @@ def test_a_full_spool_makes_publish_wait(hub):
                 supplier.flush()
                 fabric._membership.spool.call(lambda: None)
         assert size(hub) < 30_000
-        hub.start()
+        hub.start(logs=False)
+        until(lambda: hub.fabric.status()["channels"][0]["devices"], "the device is back")
+        hub.log()
         publish(supplier, range(supplier.published, 3000))
         assert hub.logged(3000) == [*range(3000)]
     assert size(hub) < 30_000 and supplier.dropped == 0
