@@ -164,7 +164,7 @@ from pyspark.sql import SparkSession
 def start(master):
     options = f"-XX:TieredStopAtLevel=1 -Djava.io.tmpdir={FOLDER}"
     builder = SparkSession.builder.master(master).config("spark.ui.enabled", "false")
-    builder = builder.config("spark.driver.memory", "600m")
+    builder = builder.config("spark.driver.memory", "1200m")
     return builder.config("spark.driver.extraJavaOptions", options).getOrCreate()
 def settings(spark):
     memory = round(spark._jvm.java.lang.Runtime.getRuntime().maxMemory() / 2**20, -2)
@@ -281,7 +281,7 @@ def test_a_session_of_ours(programs: Programs, tmp_path: Path) -> None:
 @pytest.mark.table
 def test_a_session_of_the_program(programs: Programs, tmp_path: Path) -> None:
     program = programs.run(PROGRAM + OWN + DERIVED, str(tmp_path / "folder"))
-    settings = ["local[3]", 3, "Asia/Tokyo", 600]
+    settings = ["local[3]", 3, "Asia/Tokyo", 1200]
     assert ask(program, "settings(spark)") == settings
     assert ask(program, "publish(100), all_came()") == [None, True]
     for lose in (stop, kill):
