@@ -128,7 +128,7 @@ class Allowance:
             return Excuse.MISTAKE
         if Feature.ABSENT_DEVICE.value in str(error) and world.deaths.keys() & world.spools.keys():
             return Excuse.DEAD_PARTY
-        if Feature.AT_DEVICE.value in str(error) and node in world.spools:
+        if Feature.AT_DEVICE.value.replace("`", "") in str(error) and node in world.spools:
             return Excuse.MISTAKE
         if edge_faults.refuses(world.costly, error):
             return Excuse.REQUEST_AT_EDGE
