@@ -27,6 +27,7 @@ from activebroker.directory.recovery.quarantine import Budget
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
 from activebroker.simulation.model import edge_faults
 from activebroker.simulation.model.filters import All, Deadly, Grouped
+from activebroker.simulation.model.job import FEED, HISTORY, ROWS_SUPPLIER, TABLE
 from activebroker.simulation.model.scenario import HUB, SHORT, Scenario
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.user_records import Channel, Consumer, Supplier
@@ -340,6 +341,11 @@ class Allowance:
 def explains(world: World, consumer: Consumer, error: ActiveBrokerError) -> bool:
     """Whether something that has failed at an edge is why a subscription has ended with an error,
     which says so."""
+    if isinstance(error, Closed) and error.cause == Cause.FILTER_FAILED:
+        # Garbled rows have stopped a table, so its reader is not recovered.
+        garbled = (name for cost in world.costly for name in cost.suppliers)
+        if error.details.get("channel") in (TABLE, HISTORY):
+            return any(name.startswith((ROWS_SUPPLIER, FEED)) for name in garbled)
     above = _lineage(consumer.channel)
     return any(edge_faults.explains(cost, consumer.inlet, above, error) for cost in world.costly)
 

@@ -19,13 +19,12 @@ from activebroker.simulation.jobs.filters import MAX_JUMP, POISONED, READING, UN
 from activebroker.simulation.jobs.functions import KEYS
 from activebroker.simulation.jobs.programs import AGAIN, Programs, Script, is_ready, succeeded
 from activebroker.simulation.jobs.publishers import Readings, connector
-from activebroker.simulation.model.job import CHANGES
+from activebroker.simulation.model.job import CHANGES, FEED, ROWS_SUPPLIER
 from activebroker.simulation.model.machines import is_member
 from activebroker.simulation.model.scenario import SOURCE_NAMES, Step
 from activebroker.simulation.world.user_records import Supplier
 from activebroker.simulation.world.users import pick
 
-FEED = "feed"  # the name of its source
 DELETABLE = 1, 3  # the last events, wrong times and dead letters have other keys
 HEAVY = 150_000  # bytes of a row with which the keeper soon compacts
 SYNC_TIMEOUT = 60.0
@@ -81,7 +80,7 @@ class TableOwner:
 
     def _fill(self) -> Script[None]:
         if self._topic is None and (self._supplier is None or self._supplier.over):
-            name, root = f"t{len(self._history.rows)}", self._chain.channels[CHANGES]
+            name, root = f"{ROWS_SUPPLIER}{len(self._history.rows)}", self._chain.channels[CHANGES]
             outlet = yield from self._programs.insist(OpenSupplier(CHANGES, name, ""), self._home)
             host = self._world.hosts[self._home]
             supply = host.open_supply(outlet, lambda batch: None)

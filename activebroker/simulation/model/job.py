@@ -45,6 +45,7 @@ FUNCTIONS = "map", "flat_map", "model"
 IN_STEP: tuple[Kind, ...] = "upper", "lower"
 STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact"
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
+ROWS_SUPPLIER, FEED = "t", "feed"  # begin the names of that root's suppliers; its source
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
 SOURCE, BATCHES = "in", "batches"  # the names of the source, and of the numbered supplier
 OFFERER = "o1"
