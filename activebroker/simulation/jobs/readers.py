@@ -161,11 +161,14 @@ class Readers:
     def open_last(self) -> Script[None]:
         """Those at the end of the chain. A replay waits only for the first."""
         job, depth = self._job, len(self._job.links)
+        has_begun = job.live < depth and job.links[-1].kind == "log"  # which is the first
         if job.sink:
             self._world.systems[SINK] = self.store
             yield from self.add_sink()
-            self.all.append(Reader("the sink", depth, ALWAYS, lambda: self.store.batches))
-        yield from self._subscribe(self._last_host, depth, is_late=job.sink and job.live < depth)
+            since = self._world.env.now if has_begun else ALWAYS
+            self.all.append(Reader("the sink", depth, since, lambda: self.store.batches))
+        is_late = has_begun or (job.sink and job.live < depth)
+        yield from self._subscribe(self._last_host, depth, is_late)
 
     def add_sink(self) -> Script[None]:
         chain, is_local = self._chain, self._job.in_programs
