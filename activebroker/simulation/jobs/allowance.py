@@ -111,9 +111,6 @@ class Losses:
     def may_fall_behind(self, own: Publisher) -> bool:
         """Whether a recovered filter may have made less output than it had sent before, for want of
         this publisher's events. As much of its next output then passes for duplicates."""
-        job = self._chain.job
-        if self._world.era and job.sink and any(e.reads == "keys" for e in job.links[job.live :]):
-            return True  # it has read the past again with newer rows, and the sink keeps its mark
         excuse, has_results = self.excuse(own), self._chain.job.has(*OPERATORS)
         continues = excuse in (Excuse.AT_SUPPLIER, Excuse.DROPPED) or (
             excuse is Excuse.CUT and has_results
