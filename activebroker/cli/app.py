@@ -16,7 +16,7 @@ import os
 import re
 import sys
 from collections import UserDict
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cache
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
@@ -28,6 +28,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from activebroker import __version__
+from activebroker.cli.support.process_state import restoring_process_state
 from activebroker.core.escaping import indented
 from activebroker.core.limits import GARBAGE
 
@@ -98,9 +99,10 @@ class CommandGroup(TyperGroup):
             _show(error)
             raise typer.Exit(FAILED) from error
 
-    def main(self, *arguments: Any, **settings: Any) -> Any:
+    def main(self, *arguments: Any, owns_process: bool = False, **settings: Any) -> Any:
         try:
-            return super().main(*arguments, **settings)
+            with nullcontext() if owns_process else restoring_process_state():
+                return super().main(*arguments, **settings)
         except OSError as error:  # a file that cannot be read or written; a disk that is full
             _show(error)
             _abandon_output()
@@ -127,7 +129,7 @@ def main() -> None:
         gc.freeze()
         gc.set_threshold(GARBAGE)
         gc.enable()
-    app()
+    app(owns_process=True)
 
 
 class _NoPandas:

@@ -222,9 +222,8 @@ def _work(pipe: Connection, at: Any, simulate: Simulate) -> None:
     def began(seed: int) -> None:
         at.value = seed
 
-    hush()
     gc.freeze()  # modules and what they hold stay: looking through them again finds nothing
     gc.set_threshold(GARBAGE)
-    with suppress(EOFError, ConnectionError):
+    with hush(), suppress(EOFError, ConnectionError):
         while True:
             pipe.send(run_seeds(pipe.recv(), simulate, began))

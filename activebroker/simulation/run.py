@@ -7,7 +7,7 @@ import math
 import random
 import traceback
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from activebroker.directory.engine import bursts
@@ -61,10 +61,15 @@ QUIESCENCE_TIMEOUT = (
 )
 
 
-def hush() -> None:
-    """Keep this process's directories from telling operators of thousands of fabrics."""
-    for part in ("node", "directory", "io", "filters", "spool", "log"):
-        logging.getLogger(f"activebroker.{part}").setLevel(logging.CRITICAL)
+@contextmanager
+def hush() -> Iterator[None]:
+    """Silence the warnings that simulated faults cause, for the duration of the block."""
+    parts = ("node", "directory", "io", "filters", "spool", "log")
+    with ExitStack() as restore:
+        for logger in (logging.getLogger(f"activebroker.{part}") for part in parts):
+            restore.callback(logger.setLevel, logger.level)
+            logger.setLevel(logging.CRITICAL)
+        yield
 
 
 def run(scenario: Scenario, record: bool = True) -> Outcome:

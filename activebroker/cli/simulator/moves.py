@@ -144,10 +144,9 @@ def _one(
     from activebroker.simulation.run import hush, run
     from activebroker.simulation.seeds import scenario_of
 
-    hush()
-
     scenario = load(replay) if replay is not None else scenario_of(seed or 0, **features)
-    outcome = run(scenario)
+    with hush():
+        outcome = run(scenario)
     _tell_story(out, outcome, move, html)
     typer.echo()
     show_violations(outcome.violations, limit=None)
@@ -286,9 +285,8 @@ def _explain(out: Console, features: Features, seed: int, html: Path | None) -> 
     from activebroker.simulation.run import hush, run
     from activebroker.simulation.seeds import scenario_of
 
-    hush()
     scenario = scenario_of(seed, **features)
-    with out.status(f"shrinking the scenario of seed {seed}"):
+    with hush(), out.status(f"shrinking the scenario of seed {seed}"):
         shrunk = shrink(scenario, lambda each: run(each, record=False))
     path = Path(f"simulate-3pd-{seed}.json")
     try:
@@ -301,7 +299,8 @@ def _explain(out: Console, features: Features, seed: int, html: Path | None) -> 
         f"activebroker simulate 3pd --replay {path}\n"
         f"To add it to the regression tests:  {_KEEP.format(path, 'job_' if shrunk.job else '')}\n"
     )
-    outcome = run(shrunk)
+    with hush():
+        outcome = run(shrunk)
     _tell_story(out, outcome, None, html)
     show_violations(outcome.violations, limit=SHOWN)
     return shrunk

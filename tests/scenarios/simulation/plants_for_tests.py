@@ -35,8 +35,8 @@ PLANTS: dict[str, Plant] = (
 SEEDS = 2000  # in which each is to be found
 
 
+@hush()
 def main() -> None:
-    hush()
     console = Console()
     table = Table("planted fault", "seed", "kind of violation")
     for name, plant in PLANTS.items():

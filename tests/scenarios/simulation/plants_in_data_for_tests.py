@@ -136,6 +136,6 @@ def search(name, first=0):
 
 
 if __name__ == "__main__":
-    hush()
-    for each in PLANTS:
-        print(each, search(each), flush=True)
+    with hush():
+        for each in PLANTS:
+            print(each, search(each), flush=True)

@@ -103,8 +103,11 @@ def test_replay_move_and_upgrade(fabric, at, tmp_path):
 
 def test_the_same_model_finds_its_named_channel(fabric):
     source = fabric.channel("readings", Reading)
-    for _ in range(2):
-        source.map_batches(sizes, name="sizes", keep=True, at="atlanta", deterministic=False)
+    options = {"name": "sizes", "keep": True, "at": "atlanta", "deterministic": False}
+    subscriptions = [source.map_batches(sizes, **options).subscribe() for _ in range(2)]
+    source.supplier().publish_batch(readings(3))
+    source.close()
+    assert [[event.content.n for event in events] for events in subscriptions] == [[0, 1, 2]] * 2
 
 
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])

@@ -254,7 +254,7 @@ def test_a_fault_of_the_directory_is_told_and_the_others_are_served(
         yield []
         raise KeyError("planted")
 
-    with caplog.at_level(logging.ERROR, "activebroker.directory"):  # which a simulation hushes
+    with caplog.at_level(logging.ERROR, "activebroker.directory"):
         bench.submit_alone(broken(), "broken")
         bench.submit("next")
     assert type(bench.ends["broken"]) is ActiveBrokerError

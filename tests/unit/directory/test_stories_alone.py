@@ -104,7 +104,7 @@ def test_the_last_ones_are_shown_with_their_outcomes(
     move = bench.planned.plan.move
     bench.time = 2.0
     bench.planned.handle(Refused(move, "b2", "no numpy"), bench.context)
-    with caplog.at_level(logging.WARNING, "activebroker.directory"):  # as a simulation hushes it
+    with caplog.at_level(logging.WARNING, "activebroker.directory"):
         bench.ends(Outcome.ROLLED_BACK, "'b2' refused: no numpy")
     (ended,) = bench.stories.last_ended()
     assert (ended.outcome, ended.reason) == ("rolled back", "'b2' refused: no numpy")

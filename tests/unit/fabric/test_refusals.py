@@ -164,8 +164,10 @@ def test_a_field_that_the_type_lacks(channel: ab.Channel) -> None:
 
 
 def test_a_field_that_only_some_subtype_has_may_be_asked_for(channel: ab.Channel) -> None:
-    channel.derive(lambda trade: getattr(trade, "volume", 0) > 5)
-    channel.derive(lambda trade: hasattr(trade, "volume"))
+    large = channel.derive(lambda trade: getattr(trade, "volume", 0) > 5).subscribe()
+    sized = channel.derive(lambda trade: hasattr(trade, "volume")).subscribe()
+    still_works(channel)
+    assert prices(large) == prices(sized) == []
 
 
 def test_an_output_that_is_no_event_type(channel: ab.Channel) -> None:

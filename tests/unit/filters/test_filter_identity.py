@@ -108,8 +108,12 @@ def test_whether_instances_have_been_pickled_does_not_count(given):
 
 def test_a_channel_is_found_by_either_digest(monkeypatch):
     class Stored(ab.FIFOFilter):
+        seen = 0
+
         def enqueue(self, event):
-            super().enqueue(event)
+            self.seen += 1
+            if self.seen == 2:
+                super().enqueue(event)
 
     with ab.Fabric() as fabric:
         events = fabric.channel("events", object)
@@ -117,5 +121,14 @@ def test_a_channel_is_found_by_either_digest(monkeypatch):
         with monkeypatch.context() as earlier_release:
             earlier_release.setattr(packer, "identity", packer.former_identity)
             events.derive(Stored(), name="instance", keep=True)
-        events.derive(Stored, name="class", keep=True)
-        events.derive(Stored(), name="instance", keep=True)
+        supplier = events.supplier()
+        supplier.publish("first")
+        supplier.flush(acknowledged=True)
+        found = [
+            events.derive(Stored, name="class", keep=True).subscribe(),
+            events.derive(Stored(), name="instance", keep=True).subscribe(),
+        ]
+        supplier.publish_batch(["second", "third"])
+        events.close()
+        for subscription in found:  # a new instance would forward the third
+            assert [event.content for event in subscription] == ["second"]

@@ -208,8 +208,10 @@ def test_derive_warns_of_a_function_that_returns_a_content(function):
 @pytest.mark.parametrize(
     "function", [lambda o: o if o.n else None, lambda o: o.items, returning(Item | None)]
 )
-def test_derive_does_not_warn_of_a_condition(function):
-    run_filter(function, [Order(1)])
+def test_derive_does_not_warn_of_a_condition(function, recwarn):
+    passed = run_filter(function, [Order(1)]).contents
+    assert passed == list(filter(function, [Order(1)]))
+    assert not recwarn.list
 
 
 @pytest.fixture

@@ -262,7 +262,8 @@ def test_code_of_another_python_version_is_not_unpickled() -> None:
 
 
 def test_a_python_version_that_came_over_the_wire_as_a_list_is_understood() -> None:
-    unpack(signed(msgspec.structs.replace(packed((AtLeast, 3)), python=[*PYTHON_VERSION])), KEY)
+    envelope = signed(msgspec.structs.replace(packed((AtLeast, 3)), python=[*PYTHON_VERSION]))
+    assert type(unpack(envelope, KEY).make()).__name__ == "AtLeast"
 
 
 class _Missing:

@@ -99,9 +99,12 @@ def test_a_node_that_cannot_be_dialled_dials(make):
 
 
 def test_without_connection_or_address_frames_are_dropped(make):
-    a = make("a")
+    a, b = make("a"), make("b")
     a.transmit("nobody", None, [(b"lost", [])])
     a.forget("nobody")
+    a.transmit("b", None, [(b"lost", [])])
+    a.transmit("b", b.address, [(b"sent", [])])
+    assert receive(b, 1, sender=a) == [(b"sent", [])]
 
 
 def test_a_forgotten_peer_is_dialled_anew(make):

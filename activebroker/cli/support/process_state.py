@@ -1,0 +1,28 @@
+"""Undoes what a command sets for its whole process, when another program runs the command."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def restoring_process_state() -> Iterator[None]:
+    """Restore the import path, the log's setup, the collector and the handler of SIGTERM."""
+    logger = logging.getLogger("activebroker")
+    level, handlers = logger.level, list(logging.root.handlers)
+    path, threshold = list(sys.path), gc.get_threshold()
+    on_terminate = signal.getsignal(signal.SIGTERM)
+    try:
+        yield
+    finally:
+        logger.setLevel(level)
+        logging.root.handlers[:] = handlers
+        sys.path[:] = path
+        gc.set_threshold(*threshold)
+        if on_terminate is not None and signal.getsignal(signal.SIGTERM) != on_terminate:
+            signal.signal(signal.SIGTERM, on_terminate)
