@@ -56,7 +56,7 @@ from activebroker.protocol.orders import (
     AbandonInlet,
     AddInlets,
     AwaitBacklog,
-    AwaitLogEnd,
+    AwaitStageEnd,
     ChangeStage,
     CloseFlow,
     CloseInlet,
@@ -162,7 +162,7 @@ class Orders:
                 self._stages.readers.await_input(order, done)
             case LocateInLog():
                 self._lookups.locate(order, done)
-            case AwaitLogEnd(stage_id):
+            case AwaitStageEnd(stage_id):
                 self._stages.await_end(stage_id, lambda failure: done(failure, None))
             case _:
                 done(self._answer(order), None)
@@ -240,7 +240,7 @@ class Orders:
         """Carry out an order at once; return the answer."""
         assert not isinstance(order, FeedLetters | SourceOrder)
         assert not isinstance(order, Deploy | CopyAhead | ChangeStage | AwaitBacklog | SwitchOrder)
-        assert not isinstance(order, LocateInLog | AwaitLogEnd | AwaitInput)
+        assert not isinstance(order, LocateInLog | AwaitStageEnd | AwaitInput)
         match order:
             case OpenOutlet(outlet, channel, supplier, stream, again):
                 opened = self._outlets.open(outlet, channel, supplier, stream, again, order.spooled)

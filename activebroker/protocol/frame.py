@@ -14,7 +14,7 @@ from activebroker.core.errors import ProtocolError
 from activebroker.protocol.messages import Body
 from activebroker.protocol.specs import Count
 
-PROTOCOL_VERSION = 27
+PROTOCOL_VERSION = 28
 MOST_GAPS = 64  # that one frame asks for
 
 Buffers = Sequence[Any]  # what follows a frame: objects with the buffer protocol

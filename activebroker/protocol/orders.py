@@ -179,8 +179,8 @@ class ClosingNotice(Request, frozen=True):
         return replace(self, failure=failure)
 
 
-class AwaitLogEnd(Request, frozen=True):
-    """Answer when a log's stage has ended: why it lacks events that it was sent, if it does."""
+class AwaitStageEnd(Request, frozen=True):
+    """Answer when a stage has ended: why it lacks events that it was sent, if it does."""
 
     stage: int
 
@@ -423,7 +423,7 @@ Order = (
     | ReclaimSubscribers
     | FilterNotice
     | ClosingNotice
-    | AwaitLogEnd
+    | AwaitStageEnd
     | ReportStory
     | StepDown
     | OpenOutlet

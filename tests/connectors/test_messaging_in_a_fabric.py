@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 
@@ -13,6 +14,7 @@ from nats_for_tests import Nats
 
 import activebroker as ab
 from activebroker.core.errors import ConnectorFailed
+from activebroker.io import Sink, Url
 
 
 @dataclass
@@ -203,3 +205,36 @@ def test_a_password_shows_nowhere(name, tmp_path, caplog, capfd):
             weather.server.start()
     assert "127.0.0.1" in shown[-1]
     assert "cret" not in repr([shown, caplog.text, capfd.readouterr()])
+
+
+class Expired(Sink):
+    """A sink whose destination refuses every write."""
+
+    def open(self, context):
+        pass
+
+    def write(self, batch):
+        raise ConnectorFailed("the token has expired")
+
+    def commit(self, mark):
+        pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("discards", [False, True])
+def test_an_mqtt_session_keeps_what_a_failed_sink_has_not_written(systems, discards):
+    weather = Weather(systems("mqtt"), "/", f"?client_id=pager-{discards}")
+    with suppress(ConnectorFailed), ab.Fabric() as fabric:
+        readings = fabric.channel("readings", Reading)
+        sink = readings.add_sink(Expired(Url.parse("expired://pager")))
+        source = readings.add_source(weather.url())
+        weather.send(*[("eu", n) for n in range(5)])
+        until(lambda: source.status()["read"] == 5, "all are read")
+        until(lambda: sink.status()["state"] == "failed", "the sink fails")
+        if discards:
+            sink.close(discard=True)
+    with ab.Fabric() as fabric:
+        readings = fabric.channel("readings", Reading)
+        with readings.subscribe(timeout=PATIENCE) as events:
+            readings.add_source(weather.url())
+            assert numbers(events, 5) == [0, 1, 2, 3, 4]

@@ -21,7 +21,7 @@ from activebroker.directory.model.channels import Channel, Derived, Junction, Ma
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log, awaited_broker
 from activebroker.protocol.messages import CheckpointTaken
-from activebroker.protocol.orders import AwaitLogEnd, ClosingNotice, FilterNotice
+from activebroker.protocol.orders import AwaitStageEnd, ClosingNotice, FilterNotice
 
 STOPPED = "it was stopped"
 UNSAVED = "its state cannot be saved"
@@ -123,7 +123,7 @@ def closing_notices(context: Context, top: Channel, waits: Callable[[str], bool]
             calls += _to_each(outlets, notice.ended(why))
         else:
             ended = partial(_log_ended, context, outlets, notice)
-            context.call(stage.node, AwaitLogEnd(stage.id), LOG_LAST_WRITE_TIMEOUT, ended)
+            context.call(stage.node, AwaitStageEnd(stage.id), LOG_LAST_WRITE_TIMEOUT, ended)
     return calls
 
 

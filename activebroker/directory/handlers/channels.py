@@ -16,7 +16,7 @@ from activebroker.core.errors import (
     UnknownChannel,
     suggestion,
 )
-from activebroker.directory.engine import device_filters, devices
+from activebroker.directory.engine import device_filters, devices, source_holds
 from activebroker.directory.engine.announcements import announce, excuse
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
@@ -42,7 +42,7 @@ from activebroker.directory.model.names import (
 from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.parts import CONSUMER, Outlet
 from activebroker.directory.model.rights import restricted, right_of
-from activebroker.directory.model.roles import Sequencer
+from activebroker.directory.model.roles import Sequencer, Sink
 from activebroker.directory.model.type_versions import add_version, widest
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.recovery.hook_horizons import extend_horizons
@@ -153,6 +153,8 @@ class Channels:
         channel.sequencer, sequencer.versions = sequencer, channel.versions
 
     def close(self, body: CloseChannel) -> Change[None]:
+        if body.discards and isinstance(sink := self._graph.channels.get(body.name), Sink):
+            source_holds.discard_closing(self._context, sink)
         channel = channel_named(self._graph, body.name)
         if body.discards and isinstance(channel, Derived):
             reason = f"Sink {channel.name!r} was discarded."

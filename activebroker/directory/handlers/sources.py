@@ -19,7 +19,7 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.encoding import encoded
 from activebroker.core.errors import ActiveBrokerError, Closed, InvalidOption, NameTaken
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, SOURCE_RESTART_TIMEOUT
-from activebroker.directory.engine import announcements
+from activebroker.directory.engine import announcements, source_holds
 from activebroker.directory.engine.changes import Calls, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.supplier_notices import announce, upstream
@@ -54,6 +54,7 @@ class Run:
     member: Member
     stopping: bool = False
     commit: tuple[int, int] = (0, 0)  # the number of its last commit, and the answer
+    held: tuple[CommitSource, Done] | None = None  # a commit that waits for a closed sink
 
 
 @dataclass(slots=True, eq=False)
@@ -68,6 +69,11 @@ class Source:
     @property
     def name(self) -> str:
         return self.stored.spec.name
+
+    @property
+    def is_void(self) -> bool:
+        """Whether its run has read events that a sink has given up."""
+        return self.run is not None and self.run.id <= self.channel.void_runs
 
 
 class Sources:
@@ -177,10 +183,13 @@ class Sources:
     def commit(self, body: CommitSource, done: Done) -> None:
         source = self.all.get(body.name)
         run = source.run if source is not None and not source.channel.closed else None
-        if source is None or run is None or run.id != body.run:
+        if source is None or run is None or run.id != body.run or source.is_void:
             done(None, Closed(f"Source {body.name!r} was closed, or runs elsewhere by now."))
             return
         if body.number > run.commit[0]:
+            if source_holds.is_held(self._context, source.channel):
+                run.held = body, done
+                return
             run.commit = body.number, self._commit(source, body)
             if body.outcome is not None:
                 source.run = None
@@ -219,15 +228,18 @@ class Sources:
     def review(self, channel: str | None = None) -> None:
         """Start and stop sources, as the members and requests are now. `channel`: the only one that
         has changed, if that is known."""
-        if channel is None:
+        if channel is None or not self.all:
             names = list(self.all)
         else:
             known = self._context.graph.channels.get(channel)
-            names = list(known.sources) if isinstance(known, Root) else []
+            names = [name for root in upstream(known) for name in root.sources] if known else []
         for name in names:
             self._review(self.all[name])
 
     def _review(self, source: Source) -> None:
+        if source.run is not None and (held := source.run.held) is not None:
+            source.run.held = None
+            self.commit(*held)
         if self.all.get(source.name) is not source:
             return
         if source.run is not None and not self._is_there(source.run.member):
@@ -235,8 +247,9 @@ class Sources:
         self._note_input(source)
         run, stored = source.run, source.stored
         ends = source.removed or source.channel.closed
-        place = None if ends or stored.paused or stored.outcome else self._place(source)
-        if run is not None and place != run.member:
+        is_idle = source_holds.awaits_consumer(self._context, source.channel) or stored.paused
+        place = None if ends or is_idle or stored.outcome else self._place(source)
+        if run is not None and (place != run.member or source.is_void):
             self._stop(source)
         if source.channel.closed or (ends and run is None):
             del self.all[source.name], source.channel.sources[source.name]

@@ -6,7 +6,7 @@ Inlets, channels and relays refer to each other, and so share a module.
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import MutableMapping, Sequence
+from collections.abc import Hashable, MutableMapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
@@ -21,7 +21,7 @@ from activebroker.directory.model.derivation import (
     Recovery,
     Staged,
 )
-from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet
+from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet, Stage
 from activebroker.directory.model.routes import Routes
 from activebroker.directory.model.shared_objects import Home
 from activebroker.events import TypeDescription
@@ -165,6 +165,10 @@ class Root(_Channel):
     complete: dict[str, None] = field(default_factory=dict)  # those of them whose streams ended
     # By name, whether each may have unread input; see `handlers/sources.py`.
     sources: dict[str, bool] = field(default_factory=dict)
+    # See `engine/source_holds.py`.
+    closing_sinks: dict[Derived, Stage] = field(default_factory=dict)
+    idle_subscribers: list[Hashable] | None = None  # left behind by a sink that has given up
+    void_runs: int = 0  # the runs of sources up to this id may not commit
     devices: dict[str, Device] = field(default_factory=dict)  # by supplier, open or absent
     retired: dict[str, Device] = field(default_factory=dict)  # see `engine/devices.py`
     routing: str = DIRECT

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
 from activebroker.core.timeouts import LOG_LOCK_TIMEOUT
-from activebroker.directory.engine import device_filters, devices
+from activebroker.directory.engine import device_filters, devices, source_holds
 from activebroker.directory.engine.changes import (
     Attempt,
     AwaitStored,
@@ -22,6 +22,7 @@ from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.supplier_notices import (
     STOPPED,
     closing_notices,
+    is_promised,
     release_stopped,
     trouble_notices,
 )
@@ -44,7 +45,7 @@ from activebroker.filters import Envelope
 from activebroker.protocol.messages import StateRefused
 from activebroker.protocol.orders import (
     AbandonInlet,
-    AwaitLogEnd,
+    AwaitStageEnd,
     CloseOutlet,
     ForgetSubscriber,
     ReleaseInlet,
@@ -103,10 +104,11 @@ class Teardown:
                 yield from self.abandon(each, reason, Cause.CLOSED)
         if not top.closed:
             tops = self._graph.ending_with(top)
+            source_holds.hold_until_written(self._context, tops)
             yield from drain(self._context, self._wiring, tops)
             # A new log at the same URL would fence one that has yet to write its last events.
             logs = (e for e in self._graph.subtree(*tops) if isinstance(e, Log) and e.spec.in_store)
-            if ends := [(node, AwaitLogEnd(id)) for each in logs for node, id in each.places]:
+            if ends := [(node, AwaitStageEnd(id)) for each in logs for node, id in each.places]:
                 yield from Attempt[object](self._wiring.to_members(ends), LOG_LOCK_TIMEOUT)
             yield from self.discard(tops)
 
@@ -213,6 +215,8 @@ class Teardown:
             self._context.ask(node, notice)
         outlets = (*serving, *(each for each in before if alone or each.node == stage.node))
         calls: Calls = [(each.node, ForgetSubscriber(each.id, channel.name)) for each in outlets]
+        if not is_promised(self._context, channel):  # else the sources hear of it
+            source_holds.stop_sources(self._context, [channel])
         release_stopped(self._context, channel, stage.id, calls)
 
     def _retire(self, channel: Root) -> None:
@@ -472,6 +476,7 @@ class Teardown:
         calls: Calls = []
         consumers: list[tuple[Derived, Inlet]] = []
         tops = [each for each in self._graph.ending_with(top) if isinstance(each, Derived)]
+        source_holds.stop_sources(self._context, tops)
         for channel in (*tops, *self._graph.below(*tops)):
             channel.ended, channel.cause = f" {reason}", cause
             stages = channel.stages.values()

@@ -95,4 +95,6 @@ def _of_source(source: Source, activity: Activity | None) -> Activity:
         return structs.replace(stored.outcome, run=0)
     if stored.paused:
         return structs.replace(known, state="paused", error="", run=0)
+    if source.channel.idle_subscribers is not None:
+        return structs.replace(known, state="waiting", error="", run=0)
     return structs.replace(known, state="retrying", error=f"It waits for {stored.at!r}.", run=0)

@@ -145,11 +145,12 @@ class Retention(FlowControl):
         return all(each.has_acknowledged({supplier: upto}) for each in retaining)
 
     def is_stored(self, upto: Offsets, by_all: bool = False) -> bool:
-        """Whether the logs among the subscribers, or all, have the events up to `upto`."""
-        logs = [each for each in self.subscribers.values() if each.stores or by_all]
-        return not logs or (
+        """Whether the logs, sinks and recoverable filters among the subscribers, or all
+        subscribers, have the events up to `upto`."""
+        required = [e for e in self.subscribers.values() if e.stores or e.retains or by_all]
+        return not required or (
             all(self.offsets.get(name, NOWHERE) >= at for name, at in upto.items())
-            and all(each.has_acknowledged(upto) for each in logs)
+            and all(each.has_acknowledged(upto) for each in required)
         )
 
     def _leave(self, subscriber: Subscriber) -> None:

@@ -100,7 +100,7 @@ class Checkpointer(Activity):
         self._presses = False  # a user waits for the output that the checkpoint under way has
         self._leads = False  # see `lead_subscribers`
         self._is_log = isinstance(spec.role, LogRole)
-        # Output that is saved leaves after its checkpoint, and a log may not have it yet: how far
+        # Output that is saved leaves after its checkpoint, and a sink may not have it yet: how far
         # the one under way has made some, and the stored ones that wait, as (made, inputs).
         self._made: Offsets = {}
         self._has_output = False  # a spool has some
@@ -183,7 +183,7 @@ class Checkpointer(Activity):
 
     def _hasten(self) -> None:
         self._haste = True  # a checkpoint under way may wait for them, too
-        self._presses = self.spooled
+        self._presses = True
         if self._uncovered:
             self._hurried = self._urged = True
 

@@ -1,0 +1,112 @@
+"""Keeps the positions of sources before the events that an ending sink has not written.
+
+Nothing is retained for a sink that ends, which a source would take for an acknowledgement. So its
+commits wait while a closed sink still writes. If the sink gives up and was the only consumer, the
+source stops without a commit, and reads those events again for the next consumer.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Hashable, Iterator, Sequence
+from functools import partial
+
+from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
+from activebroker.core.timeouts import LOG_LAST_WRITE_TIMEOUT
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.supplier_notices import upstream
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Root
+from activebroker.directory.model.roles import Sink
+from activebroker.protocol.orders import AwaitStageEnd, Undeploy
+
+log = logging.getLogger(__name__)
+
+
+def hold_until_written(context: Context, tops: Sequence[Channel]) -> None:
+    """Hold the commits of sources until the sinks below these closing channels have ended."""
+    for sink in context.graph.subtree(*tops):
+        if isinstance(sink, Sink) and not sink.closed and not sink.stopped:
+            roots = [each for each in upstream(sink) if each.sources and each not in tops]
+            for stage in sink.stages.values() if roots else ():
+                for root in roots:
+                    root.closing_sinks[sink] = stage
+                _await_end(context, sink, stage.node, stage.id)
+
+
+def discard_closing(context: Context, sink: Sink) -> None:
+    """End a closed sink that still holds the commits of sources."""
+    for root in upstream(sink):
+        if (stage := root.closing_sinks.get(sink)) is not None:
+            context.ask(stage.node, Undeploy(stage.id, True))
+
+
+def is_held(context: Context, root: Root) -> bool:
+    """Whether commits wait for a closed sink. A new sink of the same name supersedes it."""
+    return any(context.graph.channels.get(each.name, each) is each for each in root.closing_sinks)
+
+
+def stop_sources(context: Context, tops: Sequence[Channel]) -> None:
+    """Stop the sources that read only for these channels, if a sink loses events with them."""
+    ending = context.graph.subtree(*tops)
+    sinks = [each for each in ending if isinstance(each, Sink)]
+    related = {*ending, *(each for sink in sinks for each in _ancestors(sink))}
+    for root in dict.fromkeys(root for sink in sinks for root in upstream(sink) if root.sources):
+        inlets = list(_inlets(context, root))
+        if all(channel in ending or inlet.makes in related for channel, inlet in inlets):
+            root.idle_subscribers = [_identity(inlet) for _, inlet in inlets]
+            root.void_runs = context.graph.stream(context.graph.last_id)
+            context.set_timer(("sources", ""), 0.0)
+
+
+def awaits_consumer(context: Context, root: Root) -> bool:
+    """Whether a channel has had no new subscriber since `stop_sources`."""
+    idle = root.idle_subscribers
+    if idle is not None and any(_identity(e) not in idle for _, e in _inlets(context, root)):
+        root.idle_subscribers = None
+    return root.idle_subscribers is not None
+
+
+def _await_end(context: Context, sink: Sink, node: str, stage: int) -> None:
+    ended = partial(_ended, context, sink, node, stage)
+    context.call(node, AwaitStageEnd(stage), LOG_LAST_WRITE_TIMEOUT, ended)
+
+
+def _ended(
+    context: Context,
+    sink: Sink,
+    node: str,
+    stage: int,
+    failure: str | None,
+    error: ActiveBrokerError | None,
+) -> None:
+    if isinstance(error, DeadlineExceeded):
+        log.warning(
+            "sink %r is closed and has not written all its events, so its sources do not commit. "
+            "Repair its destination, or call close(discard=True).",
+            sink.name,
+        )
+        _await_end(context, sink, node, stage)
+        return
+    if failure or error:
+        stop_sources(context, [sink])
+    for root in upstream(sink):
+        root.closing_sinks.pop(sink, None)
+    context.set_timer(("sources", ""), 0.0)
+
+
+def _ancestors(channel: Channel) -> Iterator[Channel]:
+    for source in channel.sources if isinstance(channel, Derived) else ():
+        yield source
+        yield from _ancestors(source)
+
+
+def _inlets(context: Context, root: Root) -> Iterator[tuple[Channel, Inlet]]:
+    for channel in context.graph.subtree(root):
+        yield from ((channel, each) for each in channel.inlets.values() if not each.relays)
+
+
+def _identity(inlet: Inlet) -> Hashable:
+    """A key for a subscriber that a move keeps, and that an upgrade changes."""
+    if isinstance(made := inlet.makes, Derived):
+        return made.name, made.recovery.born, made.envelope.identity
+    return inlet.id
