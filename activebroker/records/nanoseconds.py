@@ -17,6 +17,10 @@ import pyarrow as pa
 from activebroker.records.nesting import leaf_types, leaves, with_leaves
 from activebroker.records.spans import Ints
 
+TOO_FINE = (
+    "it has nanoseconds, which would be lost. Write it to a column of strings, or declare an event "
+    "type, which rounds it to microseconds"
+)
 _EPOCH, _MICROSECOND = datetime(1970, 1, 1), timedelta(microseconds=1)
 
 
@@ -33,6 +37,12 @@ def has_nanoseconds(column: pa.Array) -> bool:
     if not any(map(is_nanoseconds, leaf_types(column.type))):
         return False
     return any((_counts(e) % 1000).any() for e in leaves(column) if is_nanoseconds(e.type))
+
+
+def rows_with_nanoseconds(column: pa.Array) -> list[int]:
+    if not has_nanoseconds(column):
+        return []
+    return [row for row in range(len(column)) if has_nanoseconds(column.slice(row, 1))]
 
 
 def in_microseconds(column: pa.Array) -> pa.Array:

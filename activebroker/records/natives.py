@@ -5,11 +5,13 @@ from __future__ import annotations
 
 import struct
 from contextlib import suppress
+from decimal import Decimal
 from functools import cache
 from types import NoneType
 from typing import Annotated, Any
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -116,3 +118,10 @@ def _union_column(kind: Kind, union: Either, items: list[Any]) -> pa.Array | Non
 @cache
 def _lists(native: Any, nullable: bool) -> Any:
     return list.__class_getitem__(native | None if nullable else native)
+
+
+def fits_float(number: Decimal, is_single: bool) -> bool:
+    """Whether the nearest float of 32 or 64 bits has this finite value, or prints as it."""
+    with np.errstate(over="ignore", under="ignore"):
+        near = np.float32(float(number)) if is_single else float(number)
+    return number in (Decimal(str(near)), Decimal(repr(float(near))), Decimal(float(near)))

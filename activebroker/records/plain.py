@@ -30,6 +30,7 @@ from activebroker.records.target import Unfit
 from activebroker.records.verbatim import restore, with_digits
 
 _SAME = frozenset((str, int, bool, type(None), msgspec.Raw))
+WITH_FLOATS = _SAME | {float}  # for formats that have NaN and the infinities
 _ADDRESSES = (
     *(ipaddress.IPv4Address, ipaddress.IPv6Address),
     *(ipaddress.IPv4Network, ipaddress.IPv6Network),
@@ -38,24 +39,28 @@ _DEFAULT_SCALE = -18  # of a field that is declared as a bare Decimal
 INFINITE = "JSON has no infinite number; replace it in a filter"
 
 
-def plain(value: Any) -> Any:
-    """A JSON value for it; NaN becomes None. Raises `Unfit`, or RecursionError."""
-    if type(value) in _SAME:
+def plain(value: Any, kept: frozenset[type] = _SAME) -> Any:
+    """A JSON value for it; NaN becomes None. Values of the `kept` classes stay as they are.
+    Raises `Unfit`, or RecursionError."""
+    if type(value) in kept:
         return value
     if isinstance(value, Enum):
-        return plain(value.value)
+        return plain(value.value, kept)
     if isinstance(value, float):
+        if float in kept:
+            return float(value)
         if math.isinf(value):
             raise Unfit(INFINITE)
         return None if math.isnan(value) else float(value)
     if isinstance(value, Mapping):
-        return {_key(key): plain(item) for key, item in value.items()}
+        return {_key(key): plain(item, kept) for key, item in value.items()}
     if isinstance(value, list | tuple) and not hasattr(value, "_fields"):
-        return [plain(item) for item in value]
+        return [plain(item, kept) for item in value]
     if isinstance(value, set | frozenset):
-        return sorted(map(plain, value), key=lambda item: (type(item).__name__, _order(item)))
+        items = (plain(item, kept) for item in value)
+        return sorted(items, key=lambda item: (type(item).__name__, _order(item)))
     if isinstance(value, np.ndarray | np.generic):
-        return plain(value.tolist())
+        return plain(value.tolist(), kept)
     if isinstance(value, bytes | bytearray | memoryview):
         return base64.b64encode(value).decode()
     if isinstance(value, date | time):
@@ -71,7 +76,7 @@ def plain(value: Any) -> Any:
         return str(value)
     if isinstance(value, str | int):
         return str.__str__(value) if isinstance(value, str) else int(value)
-    return _object(value)
+    return _object(value, kept)
 
 
 def json_text(value: Any) -> bytes:
@@ -118,15 +123,15 @@ def _match(match: Match[Any], content: Any) -> dict[str, Any]:
     return {"content": content, "names": list(match.names), **rules}
 
 
-def _object(value: Any) -> dict[str, Any]:
+def _object(value: Any, kept: frozenset[type]) -> dict[str, Any]:
     if isinstance(value, Match):
-        return _match(value, plain(value.content))
+        return _match(value, plain(value.content, kept))
     if isinstance(value, SimpleNamespace):  # a result of a window or pattern on an untyped channel
-        return {name: plain(item) for name, item in vars(value).items()}
+        return {name: plain(item, kept) for name, item in vars(value).items()}
     if isinstance(value, Inferred) and (text := getattr(value, TEXT, None)) is not None:
-        merged: dict[str, Any] = plain(_merged(value, loads(text)))
+        merged: dict[str, Any] = plain(_merged(value, loads(text)), kept)
         return merged
-    return {key: plain(exact(value, name)) for name, key in output_keys(type(value)).items()}
+    return {key: plain(exact(value, name), kept) for name, key in output_keys(type(value)).items()}
 
 
 def output_keys(cls: type) -> Mapping[str, str]:

@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
 from activebroker.events.columns.generic import annotation_of
+
+
+class Schemas(NamedTuple):
+    """The columns that a source declares."""
+
+    exact: pa.Schema
+    seen: pa.Schema  # as filters get them in records, where a timestamp may be a string
 
 
 def schema_text(schema: pa.Schema) -> str:

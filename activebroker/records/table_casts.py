@@ -23,6 +23,7 @@ from activebroker.records.nanoseconds import (
     in_microseconds,
     is_nanoseconds,
     refined,
+    rows_with_nanoseconds,
 )
 from activebroker.records.natives import item_of
 from activebroker.records.nesting import (
@@ -59,6 +60,10 @@ def event_columns(batch: pa.RecordBatch, type: EventType) -> tuple[list[pa.Array
         unfit |= dict.fromkeys(rows, f"the type has no field for the column {key!r}")
     absent: Column = pa.field("", pa.null()), pa.nulls(len(batch))
     own: dict[str, Column] = {name: given.get(key, absent) for name, key in target.keys.items()}
+    for name in own.keys() - _twins(type).keys():
+        if not isinstance(item_of(target.kinds[name]), JsonValue):
+            rows = rows_with_nanoseconds(own[name][1])
+            unfit |= dict.fromkeys(rows, f"field {name!r} has no room for its nanoseconds")
     for name, twin in _twins(type).items():
         counts = as_counts(own[name][1])
         own[twin] = own[name][0].with_type(counts.type), counts
@@ -193,6 +198,8 @@ def _leaf(column: pa.Array, arrow: pa.DataType, twin: pa.Array | None) -> pa.Arr
         return pa.array(uuids, arrow.storage_type)
     if pa.types.is_temporal(column.type) and not pa.types.is_temporal(storage_type(arrow)):
         return column  # strings that are the time of a filter
+    if pa.types.is_decimal(arrow) and pa.types.is_primitive(column.type):
+        column = column.cast(pa.string())  # Arrow would add or round digits
     narrow = column.cast(storage_type(arrow))
     if pa.types.is_floating(narrow.type) and narrow.type != column.type:  # Arrow rounds these
         before, after = (

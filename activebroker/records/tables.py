@@ -135,10 +135,11 @@ class Columns(Parsed):
         return parsed if covers(self._fields, parsed.projection) else None
 
     def _report_rounding(self, target: Target) -> None:
-        twins = getattr(target.type.cls, "__shape__", {}).get("twins", {})
+        if is_table_type(target.type):  # it keeps the digits, or refuses the row
+            return
         for key, column in zip(self._names, self.batch.columns, strict=True):
             is_read = not target.is_json and _needs(target, key)
-            if is_read and target.names.get(key) not in twins and has_nanoseconds(column):
+            if is_read and has_nanoseconds(column):
                 _warn_of_rounding(target, key)
 
     def _columns(self, target: Target | None) -> list[pa.Array]:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from typing import Annotated
 
 import postgresql_for_tests as fixtures
@@ -125,7 +126,7 @@ def test_run_copies_a_csv_file_to_a_table_and_that_to_parquet_and_back(pg, tmp_p
     ]:
         command = [sys.executable, "-c", "from activebroker.cli import main; main()", "run"]
         subprocess.run([*command, *arguments], cwd=tmp_path, check=True, timeout=WAIT)
-    assert pg.sql("TABLE u") == [(1, 19.9, "Oslo"), (3, 7.5, "Oslo")]
+    assert pg.sql("TABLE u") == [(1, Decimal("19.9"), "Oslo"), (3, 7.5, "Oslo")]
 
 
 @pytest.mark.slow

@@ -228,7 +228,7 @@ def test_one_bad_row_among_many(pg):
 def test_a_deferred_constraint_names_its_row(pg, key):
     pg.sql("""INSERT INTO input VALUES (1), (3);
         CREATE TABLE t (id int UNIQUE REFERENCES input INITIALLY DEFERRED, text text)""")
-    assert list(pg.write([Item(1), Item(2), Item(3)], key=key)) == [1]
+    assert list(pg.write([Item(1), Item(2), Item(3)], key=key, parent_seconds=0.1)) == [1]
 
 
 def test_a_table_that_refuses_all_rows_fails_the_sink_at_each_attempt(pg):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any, TypeVar
 
 import pyarrow as pa
 
@@ -27,6 +28,7 @@ from predicate_extract.algebra.header import HEADER
 from predicate_extract.algebra.projection import Projection
 from predicate_extract.algebra.substitution import substituted
 
+T = TypeVar("T")
 _UNKNOWN = Field(
     ("unknown",)
 )  # no dict has it: a condition on it raises, and so leaves nothing out
@@ -95,11 +97,28 @@ class Input(MeasurableSource, ColumnarSource):
         again by a later call. Raises what retrying does not repair."""
         if self._has_ended:
             return False
+        self._attempt(lambda: self._sample(timeout), timeout, report)
+        return not self._has_ended
+
+    def ask(self, question: Callable[[Any], T], report: Callable[[str], None]) -> T:
+        """What a function finds out from the open source. It waits for a server that is away."""
+        answers: list[T] = []
+        was_open = self._is_open
+        while not answers:
+            self._attempt(lambda: answers.append(question(self.inner)), FIRST_WAIT, report)
+        if not was_open:
+            self.close()
+        return answers[0]
+
+    def _attempt(
+        self, step: Callable[[], None], timeout: float, report: Callable[[str], None]
+    ) -> None:
         if (left := self._retry_at - time.monotonic()) > 0:
             time.sleep(min(left, timeout))
-            return True
+            return
         try:
-            self._sample(timeout)
+            self._open_for_json()
+            step()
         except Exception as error:  # noqa: BLE001 - whatever the other system does
             self.close()
             if is_final(error):
@@ -108,7 +127,6 @@ class Input(MeasurableSource, ColumnarSource):
                 report(f"Waiting for {self.url}: {text}")
             self._retry_at, self._reported = time.monotonic() + self._wait, text
             self._wait = min(2 * self._wait, LONGEST_WAIT)
-        return not self._has_ended
 
     def stored_type(self, report: Callable[[str], None]) -> EventType | None:
         """The type of its events, if it is a channel's log. It waits for a store that is away."""
@@ -124,7 +142,7 @@ class Input(MeasurableSource, ColumnarSource):
             self.inner = LogSource(self.url)
         self._may_be_log = False
 
-    def _sample(self, timeout: float) -> None:
+    def _open_for_json(self) -> None:
         self._detect_log()
         if not self._is_open:
             self._is_open = self._is_sampling = True
@@ -132,6 +150,8 @@ class Input(MeasurableSource, ColumnarSource):
             self.inner.open(Context(str(self.url), self._id, JSON), positions)
             self.inner.partitions()
             self.inner.want(TRUE)
+
+    def _sample(self, timeout: float) -> None:
         self.inner.partitions()
         found = self.inner.read(timeout)
         self._has_ended = found is None

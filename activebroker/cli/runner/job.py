@@ -16,6 +16,7 @@ from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.parquet_type import parquet_shape
 from activebroker.cli.runner.progress import Reporter
 from activebroker.cli.runner.saved_state import Saved
+from activebroker.cli.runner.source_schemas import declared_shape, schemas_of_tables
 from activebroker.cli.runner.type_sample import Needs, Sample
 from activebroker.core.errors import ChannelTypeConflict, InvalidOption, UpgradeFailed, shortened
 from activebroker.events import JSON, EventType
@@ -172,17 +173,10 @@ class Job:
             return JSON if saved.shape is None else EventType.of(type_from(saved.shape))
         if access.by_key:
             return JSON
-        sample = Sample(inputs, reporter.warn)
         where = TRUE if self.where is None else parsed(self.where)
         reads = set(where.fields())
-        if (whole := parquet_shape(inputs, sample, access, where, self.filters)) is None:
-            if sample.is_empty:
-                return None
-            sample.check_dates(where, reporter.warn)
-            # A type of columns has no hidden field, which `asdict` would copy to the output.
-            columns = self.needs_columns or (access.lists_fields and self._has_output)
-            needs = Needs(columns, self._delimiter, self.data is not None)
-            whole = sample.inferred(access, where, needs, reporter.warn)
+        if (whole := self._shape(inputs, access, where, reporter)) is None:
+            return None
         if self.is_operator:  # its results are no records, and must not have the text of any
             whole = whole | {"text": False}
         type = as_sampled(EventType.of(type_from(whole)))
@@ -193,6 +187,25 @@ class Job:
         rest = "" if saved.shape["fields"] == whole["fields"] else " (other fields pass through)"
         reporter.inform(f"Inferred type: {shortened(describe_type(cls), 1000)}{rest}")
         return EventType.of(cls)
+
+    def _shape(
+        self, inputs: Sequence[Input], access: Access, where: Predicate, reporter: Reporter
+    ) -> Shape | None:
+        """From the schemas of the sources, or else from their first records."""
+        # Other sinks get a table's rows as JSON text, which holds every value.
+        schemas = schemas_of_tables(inputs, reporter.warn) if self.needs_columns else []
+        if shape := declared_shape(schemas, access, where, self.filters, self._format == "parquet"):
+            return shape
+        sample = Sample(inputs, reporter.warn)
+        if shape := parquet_shape(inputs, sample, access, where, self.filters):
+            return shape
+        if sample.is_empty:
+            return None
+        sample.check_dates(where, reporter.warn)
+        # A type of columns has no hidden field, which `asdict` would copy to the output.
+        columns = self.needs_columns or (access.lists_fields and self._has_output)
+        needs = Needs(columns, self._delimiter, self.data is not None)
+        return sample.inferred(access, where, needs, reporter.warn)
 
     def _narrowed(self, shape: Shape, reads: set[Field]) -> Shape:
         """Only the fields that are read, if events are written as the text that they came in: the

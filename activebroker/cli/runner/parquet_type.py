@@ -67,7 +67,7 @@ def parquet_shape(
     shape = table_shape(*given)
     type = EventType.of(type_from(shape))
     has_decimals = any(map(pa.types.is_decimal, leaf_types(pa.struct(type.schema))))
-    if has_decimals and any(_may_compute(FilterSpec.of(each), type) for each in filters):
+    if has_decimals and any(may_compute(FilterSpec.of(each), type) for each in filters):
         shape = table_shape(*given, widens_decimals=True)
     if access.time is not None and _is_string(type, access.time):
         return sample.with_columns(shape, replace(access, columns={access.time}))
@@ -83,7 +83,7 @@ def _compared_with_numbers(where: Predicate) -> set[str]:
     }
 
 
-def _may_compute(spec: FilterSpec, type: EventType) -> bool:
+def may_compute(spec: FilterSpec, type: EventType) -> bool:
     """Whether a filter may put other values into the fields of a record."""
     return spec.operator is None and not extraction_of(spec, type).as_it_is
 

@@ -18,6 +18,7 @@ from activebroker.cli.runner.overwrite_guard import check_apart
 from activebroker.cli.runner.process import Interruption
 from activebroker.cli.runner.progress import Reporter
 from activebroker.cli.runner.saved_state import Saved, claim
+from activebroker.cli.runner.source_schemas import with_column_types
 from activebroker.cli.support.pipes import LOST
 from activebroker.cli.support.session import take_part
 from activebroker.cli.support.spool import deliver
@@ -80,6 +81,9 @@ def _run(
                 return 0
             # Nothing is saved: the next run may find records, and so another type.
             job, type, fabric = replace(job, data=None), JSON, stack.enter_context(Fabric())
+        job = replace(
+            job, sink=with_column_types(job.sink, inputs, job.filter, type, reporter.warn)
+        )
         if job.on_spark and job.is_aligned:
             reporter.warn(
                 "A filter that merges its input by time runs in this process, not on Spark."

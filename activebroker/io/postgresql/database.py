@@ -22,18 +22,28 @@ T = TypeVar("T", bound="Options")
 _LIBPQ = {each.keyword.decode() for each in psycopg.pq.Conninfo.get_defaults()}
 # SQLSTATEs: connections, a standby, timeouts, deadlocks, resources, locks, shutdowns, disks.
 _TEMPORARY = "08", "25006", "25P03", "25P04", "40", "53", "55006", "55P03", "57", "58", "72"
+# Unsupported features, states, logins, missing objects and privileges, foreign servers, corruption.
+_OF_ALL_ROWS = "0A", "25", "28", "3B", "3D", "3F", "42", "55", "F0", "HV", "XX001", "XX002"
+_OF_SYNTAX = "42601", "42602", "42622"  # of a statement, or of a value such as a tsquery
 # libpq has no SQLSTATE for a refused login. One in another language is retried.
 _LOGIN = re.compile(r"authentication failed|no password|pg_hba|does not exist|permission denied")
-_BEGIN = """BEGIN ISOLATION LEVEL {}; SET LOCAL TimeZone = 'UTC'; SET LOCAL DateStyle = 'ISO, YMD';
-    SET LOCAL IntervalStyle = iso_8601; SET LOCAL extra_float_digits = 3; SET LOCAL jit = off;
+# The time zone and the styles stay the server's, since views, defaults and triggers depend on them.
+_BEGIN = """BEGIN ISOLATION LEVEL {}; SET LOCAL extra_float_digits = 3; SET LOCAL jit = off;
     SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {};"""
 _COLUMNS = """SELECT attname, format_type(atttypid, atttypmod),
-        CASE WHEN b.typtype = 'e' THEN 'enum' ELSE coalesce(e.typname, b.typname) END,
-        e.oid IS NOT NULL, attnotnull, atthasdef OR attidentity <> '' OR t.typdefault IS NOT NULL,
-        attgenerated <> '', attidentity = 'a'
-    FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
-    JOIN pg_type b ON b.oid = coalesce(nullif(t.typbasetype, 0), t.oid)
-    LEFT JOIN pg_type e ON e.typarray = b.oid
+        CASE WHEN b.typtype = 'e' THEN 'enum' ELSE b.typname END,
+        is_array, attnotnull, atthasdef OR attidentity <> '' OR t.typdefault IS NOT NULL,
+        attgenerated <> '', attidentity = 'a',
+        CASE WHEN b.typnamespace = 'pg_catalog'::regnamespace THEN format_type(b.oid, modifier) END
+    FROM pg_attribute JOIN pg_type t ON t.oid = atttypid, LATERAL (
+        WITH RECURSIVE layers(id, modifier, is_array, depth) AS (
+            SELECT atttypid, atttypmod, false, 0 UNION ALL
+            SELECT coalesce(nullif(typbasetype, 0), typelem), greatest(modifier, typtypmod),
+                is_array OR typbasetype = 0, depth + 1
+            FROM layers JOIN pg_type ON oid = id
+            WHERE typbasetype <> 0 OR typinput = 'pg_catalog.array_in'::regproc)
+        SELECT * FROM layers ORDER BY depth DESC LIMIT 1) innermost
+    JOIN pg_type b ON b.oid = id
     WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
 
 
@@ -59,6 +69,7 @@ class Column(NamedTuple):
     has_default: bool
     is_generated: bool
     is_always_identity: bool
+    built_in: str | None  # `base` as in SQL, with its precision, if every database has that type
 
 
 def options_of(url: Url, kind: type[T]) -> T:
@@ -79,6 +90,20 @@ def described(error: psycopg.Error) -> str:
     parts = error.diag.message_primary or str(error), error.diag.message_detail, error.diag.context
     text = "; ".join(" ".join(shortened(part, 300).split()) for part in parts if part)
     return f"{text} (SQLSTATE {error.sqlstate})" if error.sqlstate else text
+
+
+def is_of_a_row(error: psycopg.Error) -> bool:
+    """Whether a row has caused an error, so that the other rows may be written."""
+    state, origin = error.sqlstate, error.diag.source_function
+    if not state:
+        return False
+    if origin == "exec_stmt_raise" and error.diag.message_primary != state:
+        # A trigger's own message may have any code; only the server's temporary codes are retried.
+        return not (state.startswith(_TEMPORARY) and type(error).sqlstate)
+    if state in _OF_SYNTAX:
+        return not (error.diag.statement_position or error.diag.internal_position)
+    is_of_policy = origin == "ExecWithCheckOptions"
+    return is_of_policy or not state.startswith(_TEMPORARY + _OF_ALL_ROWS)
 
 
 @contextmanager

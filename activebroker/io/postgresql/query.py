@@ -12,6 +12,7 @@ from decimal import Decimal
 from types import SimpleNamespace
 from typing import Any
 
+import pyarrow as pa
 from psycopg import sql
 
 from activebroker.events import EventType
@@ -20,6 +21,7 @@ from activebroker.io.postgresql.database import Column, quoted
 from activebroker.io.postgresql.values import FRACTIONS, TEXTS
 from activebroker.records import column_names
 from activebroker.records.natives import item_of
+from activebroker.records.shape_schemas import schema_in
 from activebroker.records.target import target_of
 from predicate_extract.algebra import predicate as p
 from predicate_extract.algebra.schema import can_raise, family, family_of
@@ -54,23 +56,33 @@ class Query:
         return f"${len(self.values)}::{type}"
 
     def record(self) -> str:
-        members = []
+        members, source = [], self._target.shape.get("source")
+        stored = {field.name: field.type for field in schema_in(source)} if source else {}
         for name in column_names(self._target.type, self._columns):
-            column, value, reader = self._columns[name], quoted(name), self._reader(name)
-            if column.base == "bytea" and not column.is_array:
-                value = f"replace(encode({value}, 'base64'), chr(10), '')"
-            elif column.base == "interval" and not column.is_array:  # it signs each part
-                seconds = f"extract(epoch FROM {value})"
-                value = f"replace('PT' || {seconds} || 'S', 'PT-', '-PT')"
-            elif column.base == "money" and not column.is_array and reader != "str":
-                value = f"{value}::numeric"  # its text has the locale's symbols
-            elif reader in ("naive", "aware") and reader in _readers(column):
-                value = f"{value}::{_TIMES[reader]}"
-            if not (reader == "float" and reader in _readers(column)):  # else NaN stays a number
-                value = f"to_json({value})"
             key = sql.quote(dumps(name).decode() + ":")
-            members.append(f"{key} || coalesce({value}::text, 'null')")
+            members.append(f"{key} || {self._json(self._columns[name], stored.get(name))}")
         return f"'{{' || array_to_string(ARRAY[{', '.join(members)}]::text[], ',') || '}}'"
+
+    def _json(self, column: Column, stored: pa.DataType | None) -> str:
+        """A column as JSON text. `stored` is its type in an export."""
+        name, base = quoted(column.name), column.base
+        kind = self._target.kinds.get(self._target.names.get(column.name, ""))
+        arrow = None if kind is None or item_of(kind).metadata else kind.arrow
+        if stored == pa.json_() and arrow == pa.string():  # an export copies the text
+            text = f"to_json({self._json(column, None)})::text"
+            return f"CASE WHEN num_nulls({name}) = 1 THEN 'null' ELSE {text} END"
+        if not column.is_array:
+            return _json(name, base, arrow, stored)
+        while arrow is not None and pa.types.is_list(arrow):
+            arrow = arrow.value_type
+        item = _json("item", base, arrow, getattr(stored, "value_type", None))
+        if item == _json("item", "", None, None):
+            return _json(name, "", None, None)
+        # The brackets of any number of dimensions become a template for the items.
+        sizes = "ARRAY(SELECT array_length(a, n) FROM generate_series(1, array_ndims(a)) n)"
+        template = f"replace(to_json(array_fill(0, {sizes}))::text, '0', '%s')"
+        text = f"format({template}, VARIADIC ARRAY(SELECT {item} FROM unnest(a) item))"
+        return f"coalesce((SELECT {text} FROM (SELECT {name}) s(a) WHERE a IS NOT NULL), 'null')"
 
     def where(self, predicate: p.Predicate) -> str:
         if leaves(predicate) > MOST_LEAVES:
@@ -155,7 +167,8 @@ class Query:
             # Python compares in other zones by the wall clock, or never as equal in a fold.
             kind = item_of(self._target.kinds[self._target.names[column.name]])
             if own != "aware" or (kind.arrow.tz == "UTC" and value.tzinfo is UTC):
-                return f"{name} {sign} {self.bind(value, _TIMES[own])}"
+                in_utc = value.replace(tzinfo=UTC) if own == "naive" else value
+                return f"{name} {sign} {self.bind(in_utc, base)}"
         elif own in ("integer", "float", "decimal") and base in _INTEGERS + FRACTIONS:
             if not (exact := Decimal(value)).is_finite() or abs(exact.adjusted()) > 200:
                 raise Unfaithful
@@ -172,3 +185,38 @@ class Query:
 
 def _readers(column: Column) -> tuple[str, ...]:
     return () if column.is_array else _READERS.get(column.base, ())
+
+
+def _json(value: str, base: str, field: pa.DataType | None, stored: pa.DataType | None) -> str:
+    """A single value as JSON text for a field of some type, whatever the session's settings."""
+    reader = None if field is None else family(field)
+    if base in FRACTIONS and reader == "float":  # NaN stays a number
+        return f"coalesce({value}{'::float8' * (stored == pa.float32())}::text, 'null')"
+    if base == "bytea":
+        value = f"replace(encode({value}, 'base64'), chr(10), '')"
+    elif base == "interval":
+        value = _interval(value, field == pa.duration("us"))
+    elif base == "money" and reader != "str":
+        value = f"{value}::numeric"  # its text has the locale's symbols
+    elif base == "numeric" and reader == "str":
+        value = f"{value}::text"
+    elif base == "timestamptz":
+        value = f"({value} AT TIME ZONE 'UTC')"
+    text = f"to_json({value})::text"
+    if (base == "timestamptz" and reader != "naive") or (base, reader) == ("timestamp", "aware"):
+        text = f"""CASE WHEN {value} >= '0001-01-01' AND isfinite({value})
+            THEN rtrim({text}, '"') || '+00:00"' ELSE replace({text}, ' BC', '+00:00 BC') END"""
+    return f"coalesce({text}, 'null')"
+
+
+def _interval(value: str, is_timedelta: bool) -> str:
+    """ISO 8601 with months, days and seconds apart, since months and days vary in length."""
+    months = f"(extract(year FROM {value}) * 12 + extract(month FROM {value}))"
+    days = "0" if is_timedelta else f"extract(day FROM {value})"
+    whole = "month" if is_timedelta else "day"
+    seconds = f"extract(epoch FROM {value} - date_trunc('{whole}', {value}))"
+    text = f"""'P' || concat(nullif({months}, 0) || 'M', nullif({days}, 0) || 'D')
+        || 'T' || {seconds} || 'S'"""
+    return f"""CASE WHEN NOT isfinite({value}) THEN {value}::text
+        WHEN {value} < '0' AND greatest({months}, {days}, {seconds}) <= 0
+        THEN '-' || replace({text}, '-', '') ELSE {text} END"""

@@ -6,7 +6,9 @@ that `open` returns is final, even if an earlier writer still runs, or its COMMI
 
 from __future__ import annotations
 
+import math
 import secrets
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from typing import Annotated, Any
@@ -27,8 +29,6 @@ from activebroker.records.target import Unfit
 
 VERSION = 1
 MARKS = "(sink text PRIMARY KEY, version integer NOT NULL, owner text NOT NULL, mark bytea)"
-# SQLSTATEs: a key twice, data, constraints, a view's check, too large or deep, a trigger's RAISE.
-_OF_A_ROW = "21", "22", "23", "44", "54000", "54001", "P0001"
 # A constraint that fails only at COMMIT would not tell its row.
 _SETTINGS = """SET LOCAL application_name = {}; SET CONSTRAINTS ALL IMMEDIATE;
     SELECT set_config('synchronous_commit', 'on', true)
@@ -43,6 +43,36 @@ class Options(database.Options):
     omit: str | list[str] = []
     marks_table: str = "activebroker_marks"
     max_refused: Annotated[int, msgspec.Meta(ge=0)] = 100
+    base64: str | list[str] = []
+    round: bool = True
+    types: dict[str, str] = {}
+    parent_seconds: Annotated[float, msgspec.Meta(ge=0, le=3600)] = 5.0
+
+
+class ParentWait:
+    """Bounds the wait of rows whose foreign key lacks its parent, which another writer may add."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds, self._left, self._expired_at = seconds, seconds, -math.inf
+
+    def begin(self, batch: Batch) -> None:
+        self.renew()
+        # After a wait in vain, time in the queue counts: orphans must not stall every batch.
+        if len(batch) and time.monotonic() - self._expired_at < 10 * self._seconds:
+            self._left -= max(0.0, time.time() - int(batch.times.max()) / 1e9)
+
+    def renew(self) -> None:
+        self._left = self._seconds
+
+    def pause(self) -> bool:
+        """Sleep before the next attempt. Returns False if the batch has no time left."""
+        if self._left <= 0:
+            return False
+        time.sleep(step := min(self._left, 0.1))
+        self._left -= step
+        if self._left <= 0:
+            self._expired_at = time.monotonic()
+        return True
 
 
 class PostgresSink(Sink):
@@ -55,6 +85,7 @@ class PostgresSink(Sink):
         self._options = options = database.options_of(url, Options)
         self._name, self._marks = options.qualified(), options.qualified(options.marks_table)
         self._committed_streak = 0
+        self._parent_wait = ParentWait(options.parent_seconds)
         self._opened = ExitStack()
 
     def open(self, context: Context) -> bytes | None:
@@ -67,8 +98,10 @@ class PostgresSink(Sink):
             mark = self._take_over()
         with explaining(f"prepare {self._name}"):
             self._begin()
-            fields = listed(options.key), listed(options.omit)
-            self._table = Table(self._database, self._name, *fields, options.create)
+            fields = listed(options.key), listed(options.omit), listed(options.base64)
+            self._table = Table(
+                self._database, self._name, *fields, options.types, options.create, options.round
+            )
             self._table.fit(context.type)
             self._end()
         return mark
@@ -93,25 +126,49 @@ class PostgresSink(Sink):
     def write(self, batch: Batch) -> Sequence[Refused]:
         with explaining(f"write to {self._name}"):
             self._begin()
-            self._table.fit(batch.type)
-            if self._table.copies and (arrays := self._table.arrays(batch)):
-                return list(self._bisect(self._table.copy, arrays, 0))
-            return list(self._bisect(self._table.write, self._table.rows(batch), 0))
+            self._parent_wait.begin(batch)
+            if not self._table.is_locked:
+                self._table.refresh()
+            # The lock comes second: two sinks that both held it could not add columns.
+            prepared = self._prepared(batch)
+            if not self._table.is_locked and self._table.lock():
+                prepared = self._prepared(batch)
+            return list(self._bisect(*prepared, 0))
+
+    def _prepared(self, batch: Batch) -> tuple[Callable[[Any], None], Any]:
+        self._table.fit(batch.type)
+        if self._table.copies and (arrays := self._table.arrays(batch)):
+            return self._table.copy, arrays
+        return self._table.write, self._table.rows(batch)
+
+    def _attempt(self, write: Callable[[Any], None], rows: Any) -> str | None:
+        """Write all rows, or write none and return the reason."""
+        self._database.run("RELEASE part; SAVEPOINT part")
+        has_waited = False
+        while True:
+            try:
+                write(rows)
+            except Unfit as unfit:
+                return str(unfit)
+            except psycopg.Error as error:
+                if not database.is_of_a_row(error):
+                    raise
+                self._database.run("ROLLBACK TO part")
+                reason = f"{self._name} refuses it: {described(error)}."
+                if len(rows) > 1 or not isinstance(error, psycopg.errors.ForeignKeyViolation):
+                    return reason
+                if not (has_waited := self._parent_wait.pause()):
+                    return f"{reason} If the other row is only late, raise `parent_seconds`."
+            else:
+                if has_waited:
+                    self._parent_wait.renew()
+                return None
 
     def _bisect(self, write: Callable[[Any], None], rows: Any, first: int) -> Iterator[Refused]:
         """Write rows in their order, and find those that are refused by binary search."""
-        self._database.run("RELEASE part; SAVEPOINT part")
-        try:
-            write(rows)
+        if (reason := self._attempt(write, rows)) is None:
             self._streak = 0
             return
-        except Unfit as unfit:
-            reason = str(unfit)
-        except psycopg.Error as error:
-            if not (error.sqlstate or "").startswith(_OF_A_ROW):
-                raise
-            reason = f"{self._name} refuses it: {described(error)}."
-            self._database.run("ROLLBACK TO part")
         if half := len(rows) // 2:
             yield from self._bisect(write, rows[:half], first)
             yield from self._bisect(write, rows[half:], first + half)
@@ -129,7 +186,7 @@ class PostgresSink(Sink):
             if not self._database.run(query, mark, self._id, self._owner):
                 raise ConnectionError("The sink has been opened at another place.")
             self._end()
-        self._committed_streak = self._streak
+        self._committed_streak, self._table.is_locked = self._streak, False
 
     def close(self) -> None:
         self._opened.close()

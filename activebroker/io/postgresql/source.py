@@ -12,7 +12,6 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
-from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -21,11 +20,13 @@ from msgspec.structs import asdict, replace
 from activebroker.core.errors import Cause, ConnectorFailed, suggestion
 from activebroker.io.connector import Context
 from activebroker.io.postgresql import database
-from activebroker.io.postgresql.database import Database, explaining, quoted
+from activebroker.io.postgresql.database import Column, Database, explaining, quoted
 from activebroker.io.postgresql.query import Query
+from activebroker.io.postgresql.schema import arrow_schemas
 from activebroker.io.source import MeasurableSource, Position, Records
 from activebroker.io.url import Url
 from activebroker.records import JsonMessages
+from activebroker.records.shape_schemas import Schemas
 from predicate_extract import TRUE, Predicate
 
 log = logging.getLogger(__name__)
@@ -36,9 +37,19 @@ _SNAPSHOT = "REPEATABLE READ READ ONLY"
 _KEY = """SELECT attname, pg_get_serial_sequence($1, attname) IS NOT NULL
     FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY(conkey)
     WHERE conrelid = $1::regclass AND contype = 'p' ORDER BY array_position(conkey, attnum)"""
-_WRITERS = """SELECT virtualtransaction, pid FROM pg_locks WHERE mode = 'RowExclusiveLock'
+# Of a table, its partitions and children, and the tables behind a view.
+_WRITERS = """WITH RECURSIVE tables(id) AS (SELECT $1::regclass::oid UNION
+        SELECT part FROM tables, LATERAL (
+            SELECT inhrelid FROM pg_inherits WHERE inhparent = id UNION ALL
+            SELECT refobjid FROM pg_class c JOIN pg_rewrite r ON ev_class = c.oid
+            JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND objid = r.oid
+            WHERE c.oid = id AND relkind = 'v' AND refclassid = 'pg_class'::regclass) parts(part))
+    SELECT virtualtransaction, pid FROM pg_locks WHERE mode = 'RowExclusiveLock'
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-    AND relation IN (SELECT $1::regclass UNION SELECT relid FROM pg_partition_tree($1::regclass))"""
+    AND relation IN (TABLE tables)"""
+_KIND = """SELECT relkind = 'v' OR relrowsecurity,
+        relkind IN ('r', 'p', 'v') AND has_table_privilege(oid, 'SELECT')
+    FROM pg_class WHERE oid = $1::regclass"""
 
 
 class Options(database.Options):
@@ -74,7 +85,8 @@ class PostgresSource(MeasurableSource):
         with explaining(f"read {self._name}"):
             key = dict(self._database.run(_KEY, self._name))
             self._columns = self._database.columns(self._name)
-            is_utf8 = self._database.run("SHOW server_encoding") == [("UTF8",)]
+            self._is_computed, self._may_lock = self._database.run(_KIND, self._name)[0]
+            self._is_utf8 = self._database.run("SHOW server_encoding") == [("UTF8",)]
         column = self._options.increasing
         if not column and self._follows and list(key.values()) == [True]:
             (column,) = key
@@ -86,11 +98,22 @@ class PostgresSource(MeasurableSource):
             raise ConnectorFailed(text + suggestion(column or "", self._columns), cause="invalid")
         self._column, self._key, self._type = column, list(key), context.type
         self._cursor = self._restored(positions.get(""), [self._name, column, *key])
-        self._query = partial(Query, context.type, self._columns, is_utf8)
         self._wanted: Predicate = TRUE
         self._steps: Iterator[list[Any]] | None = None  # of the poll that is under way
         self._question: Future[Collection[str]] | None = None
         self._polled_at, self._is_due, self._has_fitted = 0.0, True, False
+
+    def columns(self) -> list[Column]:
+        """The columns of the open source's table."""
+        return list(self._columns.values())
+
+    def schemas(self) -> Schemas:
+        """The Arrow types of the columns. Call it before the first `read`."""
+        with explaining(f"read {self._name}"):
+            self._begin()
+            schemas = arrow_schemas(self._database, self._name, self.columns())
+            self._database.run("COMMIT")
+        return schemas
 
     def _restored(self, position: Position, order: list[str | None]) -> Cursor:
         if position and position["version"] > VERSION:
@@ -140,25 +163,41 @@ class PostgresSource(MeasurableSource):
     def close(self) -> None:
         self._opened.close()
 
+    def _query(self) -> Query:
+        return Query(self._type, self._columns, self._is_utf8)
+
+    def _begin(self, may_idle: bool = False) -> None:
+        """Take a snapshot, and read the columns that the table has in it."""
+        then = "SET LOCAL DateStyle = ISO;"
+        if not self._is_computed:  # for values inside ranges and composites
+            then += "SET LOCAL TimeZone = 'UTC'; SET LOCAL IntervalStyle = iso_8601;"
+        if self._may_lock:  # to an earlier snapshot, a table that ALTER has rewritten is empty
+            then += f"LOCK {self._name} IN ACCESS SHARE MODE"
+        self._database.begin(_SNAPSHOT, then, may_idle)
+        self._columns = self._database.columns(self._name)
+        if not self._columns.keys() >= {*filter(None, self._cursor.order[1:])}:
+            text = f"{self._name} has lost a column of its primary key, or that of `increasing`."
+            raise ConnectorFailed(f"{text} Close the source, and add it again.", cause="invalid")
+
     def _poll(self) -> Iterator[list[Any]]:
         """Yields pages of rows; `_cursor` is behind each."""
         if not self._cursor.polling:
-            self._database.begin(_SNAPSHOT, may_idle=not self._key)
+            self._begin(may_idle=not self._key)
             yield from self._scan(self._key, Cursor(VERSION, self._cursor.order, polling=True))
         if not self._column:
             return
         order, run = list(dict.fromkeys([self._column, *self._key])), self._database.run
+        self._begin()
         name, query = f"t.{quoted(self._column)}", self._query()
-        self._database.begin(_SNAPSHOT)
         unread = f"{self._unread(query, order)} AND {name} IS NOT NULL"
         found = run(f"SELECT {name}::text {unread} ORDER BY {name} DESC LIMIT 1", *query.values)
         run("COMMIT")
         if not found:
             return
         yield from self._await_writers()
-        self._database.begin(_SNAPSHOT, may_idle=not self._key)
+        self._begin(may_idle=not self._key)
         ties = run(
-            f"""SELECT {self._hash(query)}{_each(", {}::text", order)} FROM {self._name} t
+            f"""SELECT {self._hash(self._query())}{_each(", {}::text", order)} FROM {self._name} t
             WHERE {name} = $1::{self._columns[self._column].type}
             ORDER BY {_each(", {} DESC", order)[1:]} LIMIT {MOST_TIES + 1}""",
             *found[0],

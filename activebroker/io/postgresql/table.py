@@ -14,7 +14,7 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption, shortened
 from activebroker.events import Batch, EventType
 from activebroker.events.columns.json_text import dumps
 from activebroker.io.postgresql import values
-from activebroker.io.postgresql.database import Database, explaining, quoted
+from activebroker.io.postgresql.database import Column, Database, explaining, quoted
 from activebroker.records.target import Unfit
 
 Row = dict[str, str | None]
@@ -28,30 +28,59 @@ _CSV = pyarrow.csv.WriteOptions(include_header=False, batch_size=COPY_ROWS)
 
 class Table:
     def __init__(
-        self, database: Database, name: str, key: list[str], omitted: list[str], creates: bool
+        self,
+        database: Database,
+        name: str,
+        key: list[str],
+        omitted: list[str],
+        base64: list[str],
+        types: dict[str, str],
+        creates: bool,
+        rounds: bool,
     ) -> None:
         self._database, self._name, self._key, self._creates = database, name, key, creates
-        self._columns = database.columns(name)
-        self._omitted = {*omitted, *(c.name for c in self._columns.values() if c.is_generated)}
-        self.copies = not key and not database.run(_NO_COPY, name)
-        self._has_refused = False
-        if not self._columns and not creates:
-            text = f"The table {name} does not exist. Create it, or give `create=True`."
-            raise ConnectorFailed(text, cause="invalid")
+        self._unwanted, self._base64, self._types = omitted, base64, types if creates else {}
+        self._columns: dict[str, Column] = {}
+        self._rounds = rounds
+        self.is_locked = False  # in this transaction
+        self.refresh()
+        with explaining(f"create the columns of {name}", "Check the option `types`."):
+            for type in {type for field, type in self._types.items() if self._lacks(field)}:
+                database.run("SELECT $1::regtype", type)
         if key and self._columns:
             with explaining(f"upsert into {name}", "`key` needs a unique index."):
                 conflict = f"ON CONFLICT ({quoted(*key)}) DO NOTHING"
                 database.run(f"EXPLAIN INSERT INTO {name} DEFAULT VALUES {conflict}")
 
+    def refresh(self) -> None:
+        """Read the table's definition, which others may change while it is not locked."""
+        self._columns = self._database.columns(self._name)
+        generated = (column.name for column in self._columns.values() if column.is_generated)
+        self._omitted = {*self._unwanted, *generated}
+        self.copies = not self._key and not self._database.run(_NO_COPY, self._name)
+        if not self._columns and not self._creates:
+            text = f"The table {self._name} does not exist. Create it, or give `create=True`."
+            raise ConnectorFailed(text, cause="invalid")
+
+    def lock(self) -> bool:
+        """Keep the definition until the commit. Returns whether it has changed since `refresh`."""
+        before = self._columns, self.copies
+        if self._columns:  # LOCK TABLE refuses foreign tables, and privileges on single columns
+            self._database.run(f"EXPLAIN INSERT INTO {self._name} DEFAULT VALUES")
+            self.is_locked = True
+            self.refresh()
+        return before != (self._columns, self.copies)
+
     def fit(self, type: EventType) -> None:
         """Add the columns of a type. Raises ConnectorFailed if none of its events would fit."""
-        if not (fields := values.fields_of(type)):
+        if not (fields := values.fields_of(type)) and not self._types:
             return
         required = [c.name for c in self._columns.values() if c.not_null and not c.has_default]
         try:
-            for name in {*self._key, *required} - (fields.keys() - self._omitted):
+            for name in {*self._key, *required} - (fields.keys() - self._omitted) if fields else ():
                 raise Unfit(f"{self._name} needs a value for {name!r}: add that field to events.")
             types = {n: values.type_of_field(k, type) for n, k in fields.items() if self._lacks(n)}
+            types |= {name: sql for name, sql in self._types.items() if self._lacks(name)}
             if self._columns or all(map(types.get, self._key)):
                 self._add({name: each for name, each in types.items() if each})
         except (Unfit, InvalidOption) as error:
@@ -80,7 +109,7 @@ class Table:
 
     def arrays(self, batch: Batch) -> pa.RecordBatch | None:
         """The events by columns, unless some need a look of their own."""
-        if batch.tombstones is None:
+        if batch.tombstones is None and self._rounds:
             with suppress(Exception):  # `rows` tells which event is the cause
                 arrays = values.arrays_of(batch, self._columns, self._omitted)
                 needed = [*self._key, *(name for name in arrays if self._columns[name].not_null)]
@@ -102,16 +131,13 @@ class Table:
             names, texts = arrays.column_names, [e.cast("str").to_pylist() for e in arrays.columns]
             return [(dict(zip(names, e, strict=True)), False) for e in zip(*texts, strict=True)]
         rows: list[tuple[Row, bool] | str] = []
-        if self._has_refused:
-            self._columns = self._database.columns(self._name)  # a person may have added one
-        self._has_refused, tombstones = False, batch.tombstones
+        tombstones = batch.tombstones
         for index, record in enumerate(values.records_of(batch)):
             deletes = tombstones is not None and bool(tombstones[index])
             try:
                 rows.append((self._row(record, deletes), deletes))
             except (Unfit, InvalidOption) as error:
                 rows.append(str(error))
-                self._has_refused = True
         return rows
 
     def _row(self, record: dict[str, Any] | Exception, deletes: bool) -> Row:
@@ -124,15 +150,18 @@ class Table:
             raise Unfit("It is a tombstone, and the sink has no `key` to delete by.")
         if not record.keys() <= self._columns.keys():
             new = ((n, v) for n, v in record.items() if v is not None and self._lacks(n))
-            self._add({name: values.type_of_value(value) for name, value in new})
+            self._add({n: self._types.get(n) or values.type_of_value(v) for n, v in new})
         row = {
-            name: values.text_of(value, column)
+            name: values.text_of(value, column, name in self._base64)
             for name, value in record.items()
             if (column := self._columns.get(name)) and name not in self._omitted
             if not (value is None and column.not_null and column.has_default)
         }
         if not row:
             raise Unfit("It has no value for any column.")
+        for name, text in () if self._rounds else row.items():
+            if text and values.is_rounded(text, column := self._columns[name]):
+                raise Unfit(f"{column.type} would round the field {name!r}: widen the column.")
         return row
 
     def write(self, rows: Sequence[Any]) -> None:

@@ -3,36 +3,47 @@
 from __future__ import annotations
 
 import base64
+import json
 import re
 from collections.abc import Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from fractions import Fraction
 from types import NoneType, SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 import msgspec
+import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from activebroker.events import Batch, EventType
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.json_text import JsonValue, dumps, loads
 from activebroker.events.columns.kinds import KIND, Kind
 from activebroker.events.columns.scalars import Bool, Dated, Float, Int, Str
-from activebroker.events.columns.temporal import timestamp_of_number
+from activebroker.events.columns.temporal import NUMBER, timestamp_of_number
 from activebroker.events.columns.values import Either
 from activebroker.events.match import Match
 from activebroker.io.postgresql.database import Column
 from activebroker.records.encoders import each_content, json_messages
-from activebroker.records.natives import item_of
-from activebroker.records.plain import output_keys, plain
+from activebroker.records.nanoseconds import TOO_FINE, exact
+from activebroker.records.natives import fits_float, item_of
+from activebroker.records.plain import WITH_FLOATS, output_keys, plain
 from activebroker.records.target import Unfit, target_of
 from activebroker.records.verbatim import with_digits
 
 JSONS, TIMES = ("json", "jsonb"), ("date", "timestamp", "timestamptz")
 FRACTIONS, TEXTS = ("float4", "float8", "numeric"), ("text", "varchar", "bpchar", "enum", "uuid")
 _OFFSET = re.compile(r"[\d-]+[T ][\d:.]+ ?[+-]\d")
+_NAIVE = re.compile(r"^ *\d{4}[-/.]?\d\d?[-/.]?\d\d?([Tt ][\d:.]+)? *$")
+# The strings of which a type would drop a part, and that part.
+_DROPPED = {
+    "date": (re.compile(r"\d[T ](?=\d\d?:)[0:.]*[1-9]"), "time of day"),
+    "time": (re.compile(r":[\d.]+ ?[+-][0:]*[1-9]"), "offset"),
+}
 # By the kind that a column's metadata names, or else by its Arrow type.
 _TYPES = {
     "string": "text",
@@ -50,6 +61,12 @@ _TYPES = {
     "duration": "interval",
     "ipv6": "inet",
 }
+
+
+class Nanoseconds(NamedTuple):
+    """The JSON value of a field that has digits below microseconds."""
+
+    value: Any
 
 
 def fields_of(type: EventType) -> dict[str, Kind]:
@@ -88,7 +105,15 @@ def records_of(batch: Batch) -> list[Any]:
     target = target_of(batch.type)
     if target.is_json or target.keeps_text or target.keeps_cells:
         return [e if isinstance(e, Exception) else with_digits(e) for e in json_messages(batch)]
-    return each_content(batch, _record)
+    return each_content(batch, _record_with_nanoseconds if target.has_twins else _record)
+
+
+def _record_with_nanoseconds(content: Any) -> dict[str, Any]:
+    record, keys = _record(content), output_keys(type(content))
+    for name in content.__shape__["twins"]:
+        if (value := exact(content, name)) != record[keys[name]]:
+            record[keys[name]] = Nanoseconds(value)
+    return record
 
 
 def _record(content: Any) -> dict[str, Any]:
@@ -99,9 +124,15 @@ def _record(content: Any) -> dict[str, Any]:
     return {key: getattr(content, name) for name, key in output_keys(type(content)).items()}
 
 
-def text_of(value: Any, column: Column) -> str | None:
+def text_of(value: Any, column: Column, is_base64: bool = False) -> str | None:
     """Raises Unfit."""
     try:
+        if type(value) is Nanoseconds:
+            if column.base not in TEXTS + JSONS:
+                raise Unfit(TOO_FINE)
+            value = value.value
+        elif is_base64 and column.base == "bytea":
+            value = _decoded(value)
         text = None if value is None else _text(value, column.base, column.is_array)
         if text and b"\0" in text.encode():
             raise Unfit("PostgreSQL's text cannot hold NUL; remove it, or use bytes")
@@ -110,20 +141,48 @@ def text_of(value: Any, column: Column) -> str | None:
     return text
 
 
+def is_rounded(text: str, column: Column) -> bool:
+    """Whether a column lacks room for the digits of an input text, or of its items."""
+    base, declared = column.base, re.search(r"(-?\d+)\)", column.built_in or "")
+    if base.startswith(("time", "interval")):
+        return bool(re.search(rf"\.\d{{{declared[1] if declared else 6}}}0*[1-9]", text))
+    numbers = (Decimal(found[0]) for found in NUMBER.finditer(text))
+    if base in ("float4", "float8"):
+        return not all(fits_float(number, is_single=base == "float4") for number in numbers)
+    if base == "money" or (base == "numeric" and declared):
+        unit = Fraction(10) ** -int(declared[1] if declared else 2)
+        return any(Fraction(number) % unit for number in numbers)
+    return False
+
+
 def _text(value: Any, base: str, is_array: bool) -> str:
     if base in JSONS and not is_array:
-        return dumps(plain(value)).decode()
+        return _json(value)
+    if isinstance(value, np.ndarray | np.generic):
+        value = value.tolist()
     if type(value) in (int, float, msgspec.Raw):  # `plain` has no NaN
         text = bytes(value).decode() if type(value) is msgspec.Raw else repr(value)
         if base.startswith("timestamp"):
             return timestamp_of_number(loads(text)).isoformat()
         return text.removesuffix(".0") if base.startswith("int") else text
-    if is_array and isinstance(items := value if type(value) is list else plain(value), list):
-        return "{" + ",".join(_item(item, base) for item in items) + "}"
-    if not isinstance(value := plain(value), str):
-        return dumps(value).decode()
-    if base == "bytea":
-        return "\\x" + base64.b64decode(value, validate=True).hex()
+    if is_array:
+        items = list(value) if type(value) in (list, tuple) else plain(value, WITH_FLOATS | {bytes})
+        if isinstance(items, list):
+            return "{" + ",".join(_item(item, base) for item in items) + "}"
+    elif base == "bytea":
+        return _bytea(value)
+    if base == "hstore" and isinstance(value, Mapping):
+        return ",".join(f"{_item(k, 'text')}=>{_item(v, 'text')}" for k, v in value.items())
+    if not isinstance(text := plain(value), str):
+        return _json(value)
+    return _string(text, base)
+
+
+def _string(value: str, base: str) -> str:
+    if base == "timestamptz" and _NAIVE.match(value):
+        return f"{value} UTC"
+    if base in _DROPPED and _DROPPED[base][0].search(value):
+        raise Unfit(f"the column would drop its {_DROPPED[base][1]}; remove that in a filter")
     if base == "interval" and value.startswith("-P"):
         return re.sub(r"[\d.]+", r"-\g<0>", value[1:])
     if base == "timestamp" and _OFFSET.match(value):  # which the server would ignore
@@ -131,15 +190,46 @@ def _text(value: Any, base: str, is_array: bool) -> str:
     return value
 
 
+def _json(value: Any) -> str:
+    text = dumps(value := plain(value, WITH_FLOATS)).decode()
+    if "null" in text or "NaN" in text or "Infinity" in text:
+        try:
+            json.dumps(value, allow_nan=False, default=repr)
+        except ValueError:
+            raise Unfit("JSON has no NaN and no infinity; replace it in a filter") from None
+    return text
+
+
+def _bytea(value: Any) -> str:
+    value = value.value if isinstance(value, Enum) else value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return "\\x" + value.hex()
+    if not isinstance(text := plain(value), str):
+        return _bytea(_json(value).encode())
+    if text and not text.startswith("\\x"):
+        raise Unfit(
+            "a string does not tell its encoding. If it is Base64, name the field in the option "
+            "`base64`; else give bytes, or \\x and hexadecimal digits"
+        )
+    return text
+
+
+def _decoded(value: Any) -> Any:
+    if type(value) is list:
+        return list(map(_decoded, value))
+    return base64.b64decode(value, validate=True) if isinstance(value, str) else value
+
+
 def _item(value: Any, base: str) -> str:
-    if value is None or (type(value) is list and base not in JSONS):
+    if value is None or (type(value) in (list, tuple) and base not in JSONS):
         return "NULL" if value is None else _text(value, base, True)
     return '"' + _text(value, base, False).replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 def arrays_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> dict[str, pa.Array]:
     """What Arrow writes to CSV as the columns' input. Raises if an event needs its own look."""
-    if (fields := fields_of(batch.type)) and not batch.type.is_dict:
+    by_columns = not (batch.type.is_dict or target_of(batch.type).has_twins)
+    if (fields := fields_of(batch.type)) and by_columns:
         arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
         return {n: _of_array(k, array, columns[n]) for (n, k), array in arrays if n not in omitted}
     if len({*map(len, records := records_of(batch))}) > 1:
@@ -150,8 +240,12 @@ def arrays_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> di
 
 def _of_array(kind: Kind, array: pa.Array, column: Column) -> pa.Array:
     item, base = type(item_of(kind)), column.base
-    if issubclass(item, Dated) and base in TIMES:  # Arrow and the transaction are in UTC
-        return array.view(pa.timestamp("us")) if pa.types.is_timestamp(array.type) else array
+    if issubclass(item, Dated) and base in TIMES:
+        if pa.types.is_date(array.type) and base != "timestamptz":
+            return array
+        if pa.types.is_timestamp(array.type) and base != "date":
+            in_utc = array.view(pa.timestamp("us")).cast(pa.string())
+            return pc.binary_join_element_wise(in_utc, "+00", "")
     if (item in (Int, Bool) and base not in TIMES) or (item is Float and base in FRACTIONS):
         return array
     if item is Str and base in TEXTS and not _has_nul(array):
@@ -167,7 +261,9 @@ def _of_list(items: list[Any], column: Column) -> pa.Array:
         return pa.array([e and bytes(e) for e in items], pa.string())
     is_text = classes == {str} and base in (*TEXTS, "timestamptz")
     if is_text and not _has_nul(texts := pa.array(items, pa.string())):
-        return texts
+        return (
+            texts if base in TEXTS else pc.replace_substring_regex(texts, _NAIVE.pattern, r"\0 UTC")
+        )
     return pa.array([text_of(value, column) for value in items], pa.string())
 
 

@@ -1,0 +1,93 @@
+"""The Arrow types of a table's columns, for exports."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pyarrow as pa
+
+from activebroker.io.postgresql.database import Column, Database, quoted
+from activebroker.io.postgresql.values import JSONS, TIMES
+from activebroker.records.shape_schemas import Schemas
+
+MOST_SEARCHED = 1_000_000  # rows; a later value that its type cannot hold is a bad record
+_TYPES = {
+    "bool": pa.bool_(),
+    "int2": pa.int16(),
+    "int4": pa.int32(),
+    "int8": pa.int64(),
+    "float4": pa.float32(),
+    "float8": pa.float64(),
+    "bytea": pa.binary(),
+    "date": pa.date32(),
+    "time": pa.time64("us"),
+    "timestamp": pa.timestamp("us"),
+    "timestamptz": pa.timestamp("us", "UTC"),
+    "interval": pa.duration("us"),
+}
+_IN_JSON = {"float4": pa.float64(), **dict.fromkeys((*TIMES, "time", "interval"), pa.string())}
+# Aggregates over a column. The first finds values that only a string can hold.
+_SEARCHES = {
+    **dict.fromkeys(TIMES, ("bool_or({0} < '0001-01-01 Z' OR {0} >= '10000-01-01 Z')",)),
+    "time": ("bool_or({0} = '24:00')",),
+    "interval": ("bool_or(date_trunc('month', {0}) <> '0')",),
+    **dict.fromkeys(
+        ("numeric", "money"),
+        (
+            "bool_or({0} IS NOT NULL AND scale({0}::numeric) IS NULL)",
+            "length(trunc(max(abs({0}::numeric)))::text)",
+            "max(scale({0}::numeric))",
+        ),
+    ),
+}
+_IS_STRUCTURED = """SELECT 1 FROM pg_type t WHERE typname = $1 AND (typtype = 'c'
+    OR EXISTS (SELECT FROM pg_cast WHERE castsource = t.oid AND casttarget = 'json'::regtype))"""
+
+
+def arrow_schemas(database: Database, table: str, columns: list[Column]) -> Schemas:
+    """A type for each column that holds its values."""
+    searched = [column for column in columns if column.is_array or column.base in _SEARCHES]
+    found: dict[Column, list[Any]] = {}
+    if searched:
+        rows = f"SELECT {quoted(*(c.name for c in searched))} FROM {table} LIMIT {MOST_SEARCHED}"
+        query = f"WITH sample AS ({rows}) SELECT {', '.join(map(_search, searched))} FROM sample"
+        found = dict(zip(searched, database.run(query)[0], strict=True))
+    exact, seen = [], []
+    for column in columns:
+        dimensions, facts = found.get(column, (None, []))
+        is_json = column.base in (*JSONS, "int2vector", "oidvector") or (dimensions or 1) > 1
+        if is_json or (not column.built_in and database.run(_IS_STRUCTURED, column.base)):
+            types = [pa.json_(), pa.json_()]
+        else:
+            types = [_item_type(column, facts, as_json) for as_json in (False, True)]
+            types = list(map(pa.list_, types)) if column.is_array else types
+        exact.append((column.name, types[0]))
+        seen.append((column.name, types[1]))
+    return Schemas(pa.schema(exact), pa.schema(seen))
+
+
+def _search(column: Column) -> str:
+    """An aggregate that gives a column's dimensions, and the results of its `_SEARCHES`."""
+    name, searches = quoted(column.name), ", ".join(_SEARCHES.get(column.base, ()))
+    facts = f"json_build_array({searches.format('u.item' if column.is_array else name)})"
+    if column.is_array and searches:
+        facts = f"(SELECT {facts} FROM sample s, unnest(s.{name}) u(item))"
+    return f"json_build_array({f'max(array_ndims({name}))' if column.is_array else 1}, {facts})"
+
+
+def _item_type(column: Column, facts: list[Any], as_json: bool) -> pa.DataType:
+    if facts and facts[0]:
+        return pa.string()
+    if column.base not in ("numeric", "money"):
+        return (_TYPES | _IN_JSON if as_json else _TYPES).get(column.base, pa.string())
+    digits, scale = facts[1] or 0, facts[2] or 0
+    declared = re.search(r"\((\d+),(-?\d+)\)", column.built_in or "")
+    if as_json and digits + scale <= 15:
+        is_whole = int(declared[2]) <= 0 if declared else facts[2] == 0
+        return pa.int64() if is_whole else pa.float64()
+    if declared and 0 <= int(declared[2]) <= int(declared[1]) <= 38:
+        return pa.decimal128(int(declared[1]), int(declared[2]))
+    if digits + scale > 38:
+        return pa.string()
+    return pa.decimal128(38, max(scale, min(18, 38 - digits)))
