@@ -110,7 +110,14 @@ class Channel(Wrapper[blocking.Channel[T]]):
         async def derive(self, filter: Selector[T], **kw: Unpack[Placement]) -> Channel[T]: ...
         async def derive(self, filter: object, **options: Any) -> Channel: ...
         async def derive_each(
-            self, filters: Mapping[str, object], **options: Unpack[Placement]
+            self,
+            filters: Mapping[str, object],
+            *,
+            at: str = ...,
+            name: str | None = ...,
+            keep: bool = ...,
+            lease: float | None = ...,
+            since: Since | None = ...,
         ) -> Channel[Match[T]]: ...
         async def log(
             self,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, ClassVar, Literal, Protocol, TypeAlias, TypeVar
+from typing import Any, ClassVar, Literal, Protocol, TypeAlias, TypedDict, TypeVar
 
 from msgspec import Struct
 
@@ -12,6 +12,7 @@ from activebroker.events import Event
 from activebroker.fabric.requests.since import Since
 from activebroker.filters import FIFOFilter
 from activebroker.filters.call_options import CallOptions
+from activebroker.filters.needs import Needs
 from activebroker.spark import SparkPlace
 from predicate_extract import Predicate
 
@@ -63,8 +64,8 @@ Selector: TypeAlias = (
 )
 
 
-class Placement(CallOptions, total=False):
-    """The keyword arguments of `Channel.derive`."""
+class _ChannelOptions(TypedDict, total=False):
+    """The keyword arguments of `Channel.derive` that need no async filter."""
 
     at: str | SparkPlace | Sequence[str]
     name: str | None
@@ -76,6 +77,10 @@ class Placement(CallOptions, total=False):
     fields: Sequence[str] | None
 
 
+class Placement(_ChannelOptions, CallOptions, total=False):
+    """The keyword arguments of `Channel.derive`."""
+
+
 class MapOptions(Placement, total=False):
     """The keyword arguments of `Channel.map` that involve no content type."""
 
@@ -83,11 +88,13 @@ class MapOptions(Placement, total=False):
     on_error: Literal["skip", "stop"]
 
 
-class BatchOptions(Placement, total=False):
+class BatchOptions(_ChannelOptions, total=False):
     """The keyword arguments of `Channel.map_batches` that involve no content type."""
 
     format: Literal["arrow", "pandas", "numpy", "polars"]
     on_error: Literal["skip", "stop"]
+    deterministic: bool
+    needs: Needs
     batch_size: int
     max_wait: float | timedelta | None
 
