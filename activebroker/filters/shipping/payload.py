@@ -1,13 +1,15 @@
 """Unpacks an envelope into a payload, from which a runner makes instances of the filter.
 
 `unpack` refuses a bad signature, another format or another Python version *before* anything is
-unpickled. `load` falls back on the predicate if that is exact and the code cannot run.
+unpickled. `load` falls back on the predicate if that is exact and the code cannot run, and loads
+a built-in operator under any Python.
 """
 
 from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Hashable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from types import FunctionType
 from typing import Any
@@ -28,6 +30,7 @@ from activebroker.filters.pickling.definitions import is_live
 from activebroker.filters.pickling.namespace import Namespace
 from activebroker.filters.pickling.pickler import load_code
 from activebroker.filters.shipping.filter_spec import FilterSpec, event_type_of
+from activebroker.filters.shipping.portable import load_portable
 from activebroker.filters.shipping.signed_envelope import PYTHON_VERSION, Envelope, signer, verify
 from activebroker.filters.state.format import note_function
 from predicate_extract import Predicate, PredicateFormatError
@@ -93,7 +96,7 @@ def load(envelope: Envelope, key: bytes, registry: TypeRegistry) -> Payload:
     predicate. Raises PayloadRefused.
     """
     try:
-        payload = unpack(envelope, key)
+        payload = _unpack_portably(envelope, key, registry)
     except PayloadRefused:
         if envelope.body or not signer(key):  # else it is `bare`
             verify(envelope, key)
@@ -109,6 +112,16 @@ def load(envelope: Envelope, key: bytes, registry: TypeRegistry) -> Payload:
     registry.register(payload.input)
     registry.register(payload.output)
     return replace(payload, scope=(registry, envelope.code_hash))
+
+
+def _unpack_portably(envelope: Envelope, key: bytes, registry: TypeRegistry) -> Payload:
+    try:
+        return unpack(envelope, key)
+    except PayloadRefused as refusal:
+        if refusal.cause == "other-python" and envelope.alignment is not None:
+            with suppress(PayloadRefused):
+                return _payload(envelope, lambda: load_portable(envelope, registry))
+        raise
 
 
 class _Deciding(FIFOFilter):
@@ -138,8 +151,12 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
             cause="other-python",
             python=_dotted(envelope.python),
         )
+    return _payload(envelope, lambda: load_code(envelope.body, FIFOFilter))
+
+
+def _payload(envelope: Envelope, read: Callable[[], tuple[Any, list[Any], list[type]]]) -> Payload:
     try:
-        shipped, defined, imported = load_code(envelope.body, FIFOFilter)
+        shipped, defined, imported = read()
         cls, args, instance, values, input_cls, output_cls, special, parents = shipped
         spec = FilterSpec(cls, args, instance).with_values(values).continuing(envelope)
     except Exception as error:
