@@ -217,8 +217,15 @@ class DeadLetters(FailureLog):
         return page is None or self._count > max(self._told, page.failed)
 
     def _counts(self) -> Page:
-        if (page := self._ask(None)) is not None:
-            return page
+        return self._ask(None) or self._last_counts()
+
+    @property
+    def _last_count(self) -> int:
+        """The `len`, without asking the directory."""
+        page = self._last_counts()
+        return page.kept + page.dropped
+
+    def _last_counts(self) -> Page:
         if self._page is not None and not self._knows_more:
             return self._page
         kept = list(super().__iter__())

@@ -13,6 +13,7 @@ from activebroker.core.errors import Cause, PayloadRefused, Unreachable
 from activebroker.core.timeouts import SLOW_STORE, STORE_OPEN_TIMEOUT
 from activebroker.directory.engine.context import Done
 from activebroker.filters import Failure
+from activebroker.filters.runners.failure_kinds import samples_of
 from activebroker.filters.shipping.delta import patched
 from activebroker.node.backlogs import Backlogs
 from activebroker.node.connectors import Connectors
@@ -109,7 +110,6 @@ from activebroker.protocol.watermarks import (
 )
 
 log = logging.getLogger(__name__)
-SAMPLES = 10  # failures reported in full for each piece of work
 
 
 class Orders:
@@ -447,6 +447,5 @@ class Orders:
     def _report(self, stage: Stage, failures: Sequence[Failure], count: int) -> None:
         """Tell the channel's owner which events its filter has lost, or some of them."""
         if count:
-            samples = tuple(failures[:SAMPLES])
-            report = FailuresReported(stage.spec.known_as, count, samples)
+            report = FailuresReported(stage.spec.known_as, count, samples_of(failures))
             self._context.send(stage.spec.owner, report, ())

@@ -13,12 +13,13 @@ from contextlib import contextmanager, redirect_stdout
 from types import FrameType
 
 from activebroker.cli.runner.progress import Reporter
+from activebroker.fabric.session import failure_warnings
 from activebroker.io.driver import monitor
 
 GRACE = 5.0  # seconds for events that are on their way when a signal comes
 SIGNALS = signal.SIGINT, signal.SIGTERM
 # The run reports the failures of filters and connectors itself.
-_REPORTED = (monitor.log.name,)
+_REPORTED = monitor.log.name, failure_warnings.log.name
 
 
 @contextmanager

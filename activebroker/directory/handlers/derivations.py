@@ -20,6 +20,7 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.core.limits import MAX_KEY_GROUPS
+from activebroker.directory.engine import failure_reports
 from activebroker.directory.engine.changes import AwaitStored, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
@@ -98,6 +99,7 @@ class Derivations:
         if body.again and self._context.records.durable:
             stored = self._graph.channels.get(body.name or "")
             if stored and not stored.closed and (info := find(stored)):
+                failure_reports.watch(self._context, stored, body.node)
                 return info  # whether or not its broker is back
         logs = self._logs_for(body)
         graph, parents = self._graph, list(dict(body.branches)) or [body.channel]
@@ -118,6 +120,7 @@ class Derivations:
         if isinstance(known, Log):
             yield from relocate(self._context, self._wiring, self._teardown, known, body)
         if known is not None and (info := find(known)) is not None:
+            failure_reports.watch(self._context, known, body.node)
             if body.log is not None:
                 yield from start_replays(self._context, self._wiring, parent)
             if body.sink is not None and isinstance(known, Sink):

@@ -22,7 +22,7 @@ from activebroker.core.errors import (
     ReconfigurationFailed,
     UpgradeFailed,
 )
-from activebroker.directory.engine import device_filters
+from activebroker.directory.engine import device_filters, failure_reports
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.pushdown import Pushdown
@@ -112,6 +112,7 @@ def reconfigure(
         raise InvalidFilter(f"Channel {channel.name!r}: a table cannot be changed. Make a new one.")
     check_tables(context, body.envelope)
     forget_unread(context, channel)
+    failure_reports.watch(context, channel, body.node)
     heads = entry.branches or [entry]
     for head, envelope in zip(heads, body.between or [body.envelope], strict=True):
         yield from offers.before_change(context, placement, head, envelope)

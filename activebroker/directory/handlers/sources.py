@@ -19,7 +19,7 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.encoding import encoded
 from activebroker.core.errors import ActiveBrokerError, Closed, InvalidOption, NameTaken
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, SOURCE_RESTART_TIMEOUT
-from activebroker.directory.engine import announcements, source_holds
+from activebroker.directory.engine import announcements, failure_reports, source_holds
 from activebroker.directory.engine.changes import Calls, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.supplier_notices import announce, upstream
@@ -113,6 +113,7 @@ class Sources:
             at = source.stored.at
             is_there = body.at in (None, at)
             warning = "" if is_there else connector_stays("Source", source.stored.spec, at, body.at)
+        failure_reports.watch(self._context, channel, body.node)
         if body.at is None:
             source.holder = self._members.get(body.node)
             self._store(source, at=body.node)
@@ -210,6 +211,7 @@ class Sources:
         if body.failed:
             failed = Failed("", NOWHERE, NOWHERE, body.failed, body.letters)
             Ledger(self._records, channel).post([failed], {})
+            failure_reports.report(self._context, source.channel, [failed])
         return stream
 
     def after_demand(self, name: str, done: Done) -> Done:

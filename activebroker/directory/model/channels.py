@@ -37,6 +37,7 @@ from activebroker.protocol.specs import (
     BY_SUPPLIER,
     DIRECT,
     ChannelInfo,
+    Member,
     Offset,
     Offsets,
     Ordering,
@@ -117,6 +118,7 @@ class _Channel:
     # events of the same class share this list.
     versions: list[TypeDescription] = field(default_factory=list)
     remains: Remains | None = None  # its dead letters, once it is closed
+    watchers: tuple[Member, ...] = field(default=(), kw_only=True)  # see `failure_reports.py`
 
     @property
     def known_as(self) -> str:

@@ -7,6 +7,7 @@ from itertools import takewhile
 
 from activebroker.core.errors import Cause, ReplayFailed
 from activebroker.core.streams import MERGED
+from activebroker.directory.engine import failure_reports
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.device_filters import absent, can_leave
@@ -44,6 +45,7 @@ def posted(context: Context, body: LettersPosted) -> None:
     ledger = ledger_of(context, channel)
     if body.failed:
         ledger.post(body.failed, body.types)
+        failure_reports.report(context, channel.whole, body.failed)
         if isinstance(channel, Keeper) and (letters := body.failed[-1].letters):
             channel.last_error = letters[-1].error
     if body.replayed is not None:

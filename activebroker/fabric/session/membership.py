@@ -38,6 +38,7 @@ from activebroker.fabric.broker.spark_brokers import SparkPlaces
 from activebroker.fabric.broker.startup import leave
 from activebroker.fabric.dead_letters import DeadLetters
 from activebroker.fabric.session.arguments import check_request
+from activebroker.fabric.session.failure_warnings import FailureWarnings
 from activebroker.fabric.session.open_objects import OpenObjects, quietly
 from activebroker.fabric.session.reconnect import Reconnector
 from activebroker.fabric.session.stall_detection import Stalls
@@ -64,6 +65,7 @@ from activebroker.protocol.requests import (
     ReportStatus,
     SwitchChannel,
 )
+from activebroker.protocol.sources import AddSource
 from activebroker.protocol.specs import CAUSAL, ChannelInfo, FilterInfo, LogInfo, Ordering
 from activebroker.protocol.status import Status
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
@@ -100,6 +102,7 @@ class Membership:
         self.opened: dict[str, EventType] = {}
         self._host = host
         self._failures: dict[str, DeadLetters] = {}
+        self._warnings = FailureWarnings()
         self._program: Program[EventQueue, PublishBuffer] = Program()
         self._stalls = Stalls(self._program, lambda: self._runtime, host.signing_key)
         self.objects = OpenObjects()
@@ -176,6 +179,8 @@ class Membership:
         if self._closed:
             raise Closed("The fabric was closed.")
         check_request(sent or body)
+        if isinstance(body, AddSource) and (body.at is None or self.address is None):
+            self._warnings.skip_first(body.channel)
         try:
             result = self._runtime.request(sent or body, time_left(patience))
         except ActiveBrokerError as error:
@@ -420,6 +425,7 @@ class Membership:
             self._members.end(Closed("The fabric was closed."))
             self._runtime.stop()
             self._host.close()
+            self._warnings.close(lambda channel: self.failures(channel)._last_count)
         if failures:
             raise failures[0]
 
@@ -449,4 +455,5 @@ class Membership:
         self._members.use(runtime)
 
     def _on_failures(self, report: FailuresReported) -> None:
+        self._warnings.add(report.channel, report.count, report.samples)
         self.failures(report.channel).add(report.count, report.samples)

@@ -1,0 +1,49 @@
+"""Groups failures by their cause, so that a frequent one does not hide a rare one."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Protocol, TypeVar
+
+SAMPLES = 10  # the first failures of a report; and as many more of other kinds
+_VALUES = re.compile(r"""'[^']*'|"[^"]*"|\d+""")
+_FRAMES = re.compile(r'  File ".*')
+Kind = tuple[str, ...]
+
+
+class Described(Protocol):
+    """A failure or a dead letter."""
+
+    @property
+    def filter(self) -> str: ...
+    @property
+    def error(self) -> str: ...
+    @property
+    def traceback(self) -> str: ...
+
+
+F = TypeVar("F", bound=Described)
+
+
+def kind_of(failure: Described) -> Kind:
+    """The filter, the exception's class and its stack; without a stack, the message without its
+    strings and numbers."""
+    if frames := _FRAMES.findall(failure.traceback):
+        return failure.filter, failure.error.partition(":")[0], *frames
+    return failure.filter, _VALUES.sub("", failure.error[:200])
+
+
+def samples_of(failures: Sequence[F]) -> tuple[F, ...]:
+    """The first failures, and the first of each other kind."""
+    samples = list(failures[:SAMPLES])
+    kinds, last = set(map(kind_of, samples)), None
+    for failure in failures[SAMPLES:]:
+        texts = failure.filter, failure.error, failure.traceback
+        if texts != last and (kind := kind_of(failure)) not in kinds:
+            kinds.add(kind)
+            samples.append(failure)
+            if len(samples) == 2 * SAMPLES:
+                break
+        last = texts
+    return tuple(samples)
