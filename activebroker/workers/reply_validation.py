@@ -7,6 +7,7 @@ that the channel has: never pickles.
 from __future__ import annotations
 
 import math
+import sys
 
 import numpy as np
 from msgspec.structs import replace
@@ -135,6 +136,10 @@ class ReplyValidator:
     def _row(self, work: RunStage, piece: Piece) -> tuple[Batch, int] | None:
         if self._confined and piece.type == ANY.fingerprint:
             return None
+        if piece.item is not None and piece.item < len(work.items) and len(piece.data) == 8:
+            whole, row = work.items[piece.item], int.from_bytes(piece.data, sys.byteorder)
+            if not isinstance(whole, str) and row < len(whole):
+                return whole, row  # which is copied only if it becomes a dead letter
         return self._batch(work, piece), 0
 
     def _batch(self, work: RunStage, piece: Piece) -> Batch:

@@ -340,6 +340,14 @@ class _Lane:
                 reply.types.append(describe(batch.type))
             return self._piece(batch)
 
+        numbers = {id(item): number for number, item in enumerate(self._given)}
+
+        def failed(batch: Batch, row: int) -> Piece:
+            if id(batch) not in numbers:
+                return piece(batch.slice(row, 1))
+            data = row.to_bytes(8, sys.byteorder)
+            return Piece("", batch.type.fingerprint, data, numbers[id(batch)])
+
         return Result(
             [
                 (piece(each), stream)
@@ -348,7 +356,7 @@ class _Lane:
             ],
             result.failures,
             result.late_samples,
-            [each and piece(each[0].slice(each[1], 1)) for each in result.rows],
+            [each and failed(*each) for each in result.rows],
             result.stopped,
             result.late,
             result.standing,

@@ -17,11 +17,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core.errors import shortened
+from activebroker.events.columns.short_repr import ShortRepr
 
-_sketch = reprlib.Repr()
-_sketch.maxother = 1000
-_sketch.maxstring = _sketch.maxlong = 200
-_sketch.maxlist = _sketch.maxtuple = _sketch.maxset = _sketch.maxdict = 20
+_sketch = ShortRepr()
 
 KIND = "activebroker.kind"  # in the metadata of a field whose column stands for other values
 ITEMS = "activebroker.items"  # in that of a schema or a struct whose fields are the keys of a dict

@@ -16,7 +16,7 @@ from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.operator import Context, Inputs, Operator
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time, Times
-from activebroker.filters.runners.fast_paths import sketch_of
+from activebroker.filters.runners.fast_paths import Sketcher
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.filters.shipping.payload import Payload
 
@@ -44,6 +44,7 @@ class Evaluator:
         self.count = 0  # of its results
         self.published = 0  # the newest time of publication of its events, which results get
         self._supplier, self._fail, self._output = supplier, fail, payload.output
+        self._sketcher = Sketcher()
         self._batches: list[Batch] = []
         self._events: list[Event] = []
         self._ranks: list[Rank | tuple[Times, Ints]] = []
@@ -118,7 +119,7 @@ class Evaluator:
         (owner,), (row,) = events.locate(np.array([index]))
         batch, parent = events.batches[owner], events.parents[owner]
         stream = (branch_prefix(parent) if parent else "") + batch.supplier
-        self._fail(error, stream, int(batch.seqs[row]), sketch_of(batch, int(row)))
+        self._fail(error, stream, int(batch.seqs[row]), self._sketcher.of(batch, int(row)))
 
     def report(self, error: BaseException) -> None:
         self._fail(error, "", -1, "")

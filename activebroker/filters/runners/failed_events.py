@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from activebroker.events import Batch
@@ -15,6 +15,28 @@ Row = tuple[Batch, int]
 def failed_rows(failures: Sequence[Failure], items: Sequence[Batch | str]) -> list[Row | None]:
     """For each failure its event. None for a hook, for an event that the filter had kept from
     earlier work, and for a second failure on one event. This may run the code of users."""
+    return _by_header(failures, items) or _by_content(failures, items)
+
+
+def _by_header(failures: Sequence[Failure], items: Sequence[Batch | str]) -> list[Row | None]:
+    """The usual case, in which each failure has one event of its own. Otherwise empty."""
+    places: dict[str, dict[int, int]] = defaultdict(dict)
+    for place, failure in enumerate(failures):
+        places[failure.supplier][failure.seq] = place
+    if sum(map(len, places.values())) < len(failures):
+        return []
+    found: list[Row | None] = [None] * len(failures)
+    for batch in items:
+        if isinstance(batch, Batch) and batch.supplier in places:
+            for row, at in enumerate(map(places[batch.supplier].get, batch.seqs.tolist())):
+                if at is not None:
+                    if found[at] is not None:
+                        return []
+                    found[at] = batch, row
+    return found
+
+
+def _by_content(failures: Sequence[Failure], items: Sequence[Batch | str]) -> list[Row | None]:
     wanted = {(each.supplier, each.seq) for each in failures}
     suppliers = {supplier for supplier, _ in wanted}
     given: dict[tuple[str, int], list[Row]] = {}

@@ -43,6 +43,29 @@ def sketch_of(batch: Batch, row: int) -> str:
     return sketch(events[0].content) if events else unreadable[0].content
 
 
+class Sketcher:
+    """`sketch_of` for a runner: where failures are dense, it decodes the next rows at once."""
+
+    NEAR, ROWS = 16, 256
+
+    def __init__(self) -> None:
+        self._batch: Batch | None = None
+        self._first = 0
+        self._contents: list[Any] = []
+
+    def of(self, batch: Batch, row: int) -> str:
+        at, known = row - self._first, len(self._contents)
+        if batch is not self._batch or not 0 <= at < known:
+            is_dense = batch is self._batch and known and 0 <= at < known + self.NEAR
+            rows = min(self.NEAR * known, self.ROWS, len(batch) - row) if is_dense else 1
+            self._batch, self._first, self._contents, at = batch, row, [], 0
+            try:
+                self._contents = batch.slice(row, rows)._contents()
+            except (Exception, SystemExit):  # noqa: BLE001 - whatever a content's class raises
+                return sketch_of(batch, row)
+        return sketch(self._contents[at])
+
+
 def check_itself(event: Event, forwarded: list[Event]) -> None:
     """Raise InvalidFilter unless a filter that only chooses has forwarded the event, once."""
     if len(forwarded) > 1 or forwarded[0] is not event:

@@ -12,6 +12,7 @@ from activebroker.events import Event, EventType
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.transforms.map import Map
 
+HINTED = AttributeError, TypeError
 # A TypeError does not say of which object it is, except in its message.
 _NO_ITEMS = re.compile(r"'(\w+)' object (is not subscriptable|does not support item assignment)")
 _EVENTS = ("Event", "ParentsEvent", "PositionedEvent")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,11 +12,9 @@ from activebroker.core.errors import TEXT, error_line, shortened
 from activebroker.events import Batch
 from activebroker.filters.call_options import Offer, Uptake
 from activebroker.filters.event_time.alignment import Facts, Standing
+from activebroker.filters.runners.tracebacks import formatted
 from activebroker.filters.shared import Update
 from predicate_extract.algebra.projection import Projection
-
-_FILTERS = __file__.rpartition("runners")[0]
-_HERE = _FILTERS, f"{_FILTERS.rpartition('filters')[0]}node"  # a worker calls hooks from there
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -48,11 +45,7 @@ class Failure(msgspec.Struct, frozen=True):
     ) -> Failure:
         """Describe an exception. The traceback begins in the user's code."""
         what = shortened(error_line(error))
-        first = error.__traceback__
-        while first is not None and first.tb_frame.f_code.co_filename.startswith(_HERE):
-            first = first.tb_next
-        lines = traceback.format_exception(type(error), error, first or error.__traceback__)
-        trace = shortened("".join(lines), 4 * TEXT)
+        trace = shortened(formatted(error), 4 * TEXT)
         return cls(channel, filter, supplier, seq, what, trace, content)
 
 

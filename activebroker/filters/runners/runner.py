@@ -24,13 +24,13 @@ from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.runners.batch_runs import mapper_of, run_batches
 from activebroker.filters.runners.fast_paths import (
     Rows,
+    Sketcher,
     check_itself,
     is_frozen,
     row_reader,
-    sketch_of,
     subsequence,
 )
-from activebroker.filters.runners.hints import add_hint, hint, output_hint
+from activebroker.filters.runners.hints import HINTED, add_hint, hint, output_hint
 from activebroker.filters.runners.intercept_calls import call_hook, comparable_state
 from activebroker.filters.runners.map_runs import in_pieces, plain_contents, run_map
 from activebroker.filters.runners.migration import Migration, begin
@@ -185,8 +185,12 @@ class FilterRunner:
         self._collect(instance._take(), batch, events, result)
 
     def _map(self, instance: Map, batch: Batch, result: RunResult) -> None:
+        sketcher, seqs = Sketcher(), list[int]()
+
         def lose(row: int, error: BaseException) -> bool:
-            self._fail(result, error, batch.supplier, int(batch.seqs[row]), sketch_of(batch, row))
+            if not seqs:
+                seqs.extend(batch.seqs.tolist())
+            self._fail(result, error, batch.supplier, seqs[row], sketcher.of(batch, row))
             return result.stopped
 
         contents: Iterable[Any] | None = plain_contents(batch)
@@ -232,6 +236,7 @@ class FilterRunner:
             batch._values(0), batch._values(1), filling, WATCH.get().events(), strict=False
         )
         kept: list[int] = []
+        sketcher = Sketcher()
         for row, (event.seq, event.time, _, barred) in enumerate(header):
             try:
                 if barred is not None:
@@ -249,7 +254,7 @@ class FilterRunner:
                     kept.append(row)
             except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
                 forwarded.clear()
-                self._fail(result, error, batch.supplier, event.seq, sketch_of(batch, row))
+                self._fail(result, error, batch.supplier, event.seq, sketcher.of(batch, row))
                 if result.stopped:
                     break
         if kept:
@@ -486,7 +491,9 @@ class FilterRunner:
     ) -> None:
         failure = Failure.of(error, self._channel, self._name, supplier, seq, content)
         result.failures.append(failure)
-        add_hint(result, hint(error, [*self._payload.parents.values()] or [self._payload.input]))
+        if type(error) in HINTED:
+            inputs = [*self._payload.parents.values()] or [self._payload.input]
+            add_hint(result, hint(error, inputs))
         result.stopped = result.stopped or self._stop_on_error
 
 

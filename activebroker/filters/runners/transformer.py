@@ -51,6 +51,7 @@ class Transformer:
         paths = [tuple(map(str, each.path)) for each in exact.fields()]
         reads_all = () in paths or any(map(_extends, outputs))
         self._paths = None if reads_all else projection.of(paths)
+        self._is_failing = False  # on most of the last batch; the code has to run for such rows
 
     @classmethod
     def of(cls, envelope: Envelope, output: EventType) -> Transformer | None:
@@ -62,6 +63,16 @@ class Transformer:
         self, batch: Batch, result: RunResult, code: Callable[[Batch, RunResult], None]
     ) -> None:
         """Give to the filter's `code` only the rows that need it."""
+        before = len(result.failures)
+        if self._is_failing:
+            code(batch, result)
+        else:
+            self._run(batch, result, code)
+        self._is_failing = 2 * (len(result.failures) - before) > len(batch)
+
+    def _run(
+        self, batch: Batch, result: RunResult, code: Callable[[Batch, RunResult], None]
+    ) -> None:
         made, unsure = self.apply(batch, WATCH.get().output)
         if not unsure:
             result.forward(*made)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from itertools import chain, repeat
+from itertools import chain, groupby, repeat
 
 from activebroker.core.limits import MAX_DEAD_LETTER_EVENT_BYTES
 from activebroker.core.streams import suffix_of
@@ -84,11 +84,11 @@ class LetterOutbox(Activity):
             self._lost = deque(maxlen=MOST_LETTERS)
         first = next(iter(taken), "")
         suffix = suffix_of(first)
-        for each in lost:
-            name = each[0].supplier + suffix
+        for supplier, group in groupby(lost, key=lambda each: each[0].supplier):
+            name, run = supplier + suffix, list(group)
             span = self._span(name if name in taken else first, before, taken)
-            span.count += 1
-            self._lost.append((span, each))
+            span.count += len(run)
+            self._lost.extend(zip(repeat(span), run))
         if more:
             self._span(first, before, taken).count += more
 
