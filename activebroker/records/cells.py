@@ -26,6 +26,7 @@ _INTEGER = re.compile(r"-?[1-9]\d{0,17}|0", re.ASCII).fullmatch
 _FRACTION = re.compile(r"-?(?:[1-9]\d{0,14}|0)\.\d+", re.ASCII).fullmatch
 # Codes that can be read as numbers: 007, +4930123, 555 123 456, 12E34, 192.168.100.200
 _CODE = re.compile(r"-?0\d.*|\+\d+|[\d ]+ \d+|\d+[eE]\d+|\d+(\.\d+){3}", re.ASCII).fullmatch
+is_dotted = re.compile(r"\d+\.\d+\.\d+", re.ASCII).fullmatch  # a version, a date, or millions
 
 _MONTHS = "january february march april may june july august september october november december"
 _MONTH = {name[:n]: at for at, name in enumerate(_MONTHS.split(), 1) for n in (3, 9)}
@@ -110,6 +111,8 @@ def natural_number(cell: str, mark: str) -> int | float | None:
         return int(cell)
     if mark == "." and _FRACTION(cell):
         return float(cell)
+    if mark == LIKELY_POINT and is_dotted(cell):
+        return None
     if len(cell) > 400 or _CODE(_narrow(cell)) or (text := number(cell, mark)) is None:
         return None
     if text.lstrip("-").isdigit():

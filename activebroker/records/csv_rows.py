@@ -231,6 +231,8 @@ class CsvRows(Parsed):
         style, delimiter = self.styles[index], self._header.delimiter
         distinct = pc.value_counts(self._column(index, self._at))
         cells, times = distinct.field(0), distinct.field(1).to_numpy()
+        if style.kind == "text" and spans.matches(cells, r'^[ "]*\d+\.\d+\.\d+[ "]*$').any():
+            return Counter(code=int(times.sum()))  # versions
         point = "," if style.mark == "," else "[.]"
         ints = spans.matches(cells, "^(-?[1-9][0-9]{0,14}|0)$")
         floats = spans.matches(cells, f"^-?([1-9][0-9]{{0,14}}|0){point}[0-9]{{1,99}}$")

@@ -22,6 +22,7 @@ from activebroker.records import spans
 from activebroker.records.cells import (
     BOOLEANS,
     LIKELY_POINT,
+    is_dotted,
     is_iso,
     iso_date,
     mark_of,
@@ -58,21 +59,46 @@ def learned(
     """The styles, with what the samples of some columns show. A kind never changes."""
     marks = {at: _marks(sample, delimiter) for at, sample in samples.items()}
     orders = {at: _orders(sample) for at, sample in samples.items()}
-    all_marks = {each.mark for each in styles}.union(*marks.values()) & {".", ","}
+    versions = _version_columns(samples, marks, delimiter, options)
+    proofs = (marks[at] for at in marks.keys() - versions)
+    all_marks = {each.mark for each in styles if each.kind != "text"}.union(*proofs) & {".", ","}
     all_orders = {each.order for each in styles}.union(*orders.values()) - {""}
     usual = _usual_mark(all_marks, delimiter)
+    if delimiter != "," and not all_marks and any("," in marks[at] for at in versions):
+        usual = ""  # they may be millions after all, and then 1.234 has no fraction
     result = list(styles)
     for at, sample in samples.items():
         old = styles[at]
         mark = options.decimal or _only({old.mark} & {".", ","}) or _only(marks[at] - {""}) or usual
         order = options.dates or old.order or _only(orders[at] - {""})
         order = order or ("" if len(orders[at] - {""}) > 1 else _only(all_orders))
-        kind = old.kind or kind_of(counted(sample, mark, order, delimiter))
+        kind = old.kind or ("text" if at in versions else "")
+        kind = kind or kind_of(counted(sample, mark, order, delimiter))
         doubt = (kind in NUMERIC and "" in marks[at] and mark not in (".", ",")) or (
             kind == "date" and "" in orders[at] and not order
         )
         result[at] = Style(kind, mark, order, doubt or not kind)
     return result
+
+
+def _version_columns(
+    samples: Mapping[int, Sample],
+    marks: Mapping[int, set[str]],
+    delimiter: str,
+    options: ReadOptions,
+) -> set[int]:
+    """The columns of versions. 3.120.400 is a number only where a decimal comma is to be expected,
+    and not beside 1.2.3."""
+    commas = {at for at in samples if "," in marks[at] and any("," in e for e in samples[at])}
+    is_usual = options.decimal == "," or delimiter == ";" or (delimiter != "," and bool(commas))
+    found = set()
+    for at in samples.keys() - commas:
+        dotted = [cell for cell in filter(is_dotted, samples[at]) if not _is_date(cell)]
+        millions = sum(number(cell, ",") is not None for cell in dotted)
+        is_common = 10 * len(dotted) > len(samples[at])  # and so no typing error among numbers
+        if (millions and not is_usual) or (millions < len(dotted) and is_common):
+            found.add(at)
+    return found
 
 
 def _usual_mark(proven: set[str], delimiter: str) -> str:

@@ -79,7 +79,33 @@ SHAPES = {
         "Dec 1 10:00:00 2001:db8:: a: b": {"host": "2001:db8::", "program": "a"},
         "Dec 1 10:00:00 2020 h a: b": {"host": "h", "time": "2020-12-01T10:00:00Z"},
         "<14>hello": {"message": "hello"},
-        "<14>1 2026-01-01T00:00:00Z h": None,
+        "<14>1 2026-01-01T00:00:00Z h": {"host": "h", "message": ""},
+        "<14>1 - h app web.1 - up now": {"pid": "web.1", "message": "up now"},
+        '<14>1 - h app 1 ID [a:"b"; c': {"msgid": "ID", "message": '[a:"b"; c', "data": None},
+        "<14>1 2026-01-01T00:00:00Z h a: b c d e": {"program": "a", "message": "b c d e"},
+        "<14>1 1767225600.5 h flows a": {"time": "2026-01-01T00:00:00.500000Z", "host": "h"},
+        "<14>1 2 3": {"message": "1 2 3", "severity": 6},
+        **{
+            f"<14>{head} %A-4-B: c": {
+                "time": "2026-09-14T10:07:20Z",
+                "host": host,
+                "program": "%A-4-B",
+                "message": "c",
+            }
+            for head, host in {
+                "Sep 14 2026 10:07:20:": "",
+                "Sep 14 2026 10:07:20 UTC h :": "h",
+                "Sep 14 2026 10:07:20 UTC1": "UTC1",
+                "Sep 14 2026 12:07:20 CEST:": "",
+                "Sep 14 2026 15:37:20 +05:30 h": "h",
+                " Sep 14 2026 10:07:20 h": "h",
+                "2026-09-14T10:07:20Z:": "",
+                "7: 8: *Sep 14 2026 10:07:20.000:": "",
+                "7: h: 8: .Sep 14 2026 06:07:20 EDT:": "h",
+                "7: h RP/0/CPU0:Sep 14 2026 10:07:20 Accra :": "h",
+                ": 2026 Sep 14 10:07:20 GMT:": "",
+            }.items()
+        },
         "<192>hello": None,
         "Feb 30 10:00:00 h a: b": None,
     },
@@ -295,6 +321,24 @@ def test_a_record_without_an_end_is_not_held_for_ever(monkeypatch):
     splitter = splitter_for(None, ReadOptions(**APP))
     assert "the limit" in decode(splitter.feed(b"1 a\n" + b" b\n" * 50))[1][0].reason
     assert decode(splitter.feed(b"2 c\n", True))[0] == {0: {"n": 2, "text": "c"}}
+
+
+@pytest.mark.parametrize("step", [7, 64, 150, 5000])
+@pytest.mark.parametrize(
+    "rest", [b"\n b" * 150, b"b" * 300 + b"\n c", b"\n" + b"b" * 300 + b"\n c"], ids=len
+)
+def test_a_long_record_is_one_dead_letter_across_reads_and_restarts(monkeypatch, rest, step):
+    monkeypatch.setattr("activebroker.records.spans.MOST_BYTES", 100)
+    text, options = b"1 a\n2 " + rest + b"\n3 c\n d\n", ReadOptions(multiline=r"\d ")
+    state, index, records, bad = None, 0, {}, []
+    for end in range(step, len(text) + step, step):
+        splitter = splitter_for(None, options, state)
+        if block := splitter.feed(text[splitter.offset : end], end >= len(text)):
+            found, refused = decode(block)
+            records |= {index + row: each["line"] for row, each in found.items()}
+            index, bad = index + len(block), bad + refused
+        state = json.loads(json.dumps(splitter.state))
+    assert records == {0: "1 a", 2 + rest.count(b"\n"): "3 c\n d"} and len(bad) == 1
 
 
 def test_a_source_resumes_at_the_stored_position_and_refuses_a_newer_one():

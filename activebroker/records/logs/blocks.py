@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from codecs import BOM_UTF8
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,7 +21,7 @@ from activebroker.records import spans
 from activebroker.records.block import BadRecord, Block, Decoded
 from activebroker.records.cells import decoded
 from activebroker.records.json_blocks import JsonLines
-from activebroker.records.logs.grammars import Cells, Grammar, mapped
+from activebroker.records.logs.grammars import Cells, Grammar, Syslog, mapped
 from activebroker.records.logs.literal_search import LiteralSearch
 from activebroker.records.logs.timestamps import Calendar
 from activebroker.records.natives import item_of, native_classes
@@ -32,6 +33,11 @@ from activebroker.records.target import MISSING, Target, Unfit, Values, target_o
 from predicate_extract import TRUE, Predicate
 
 _encode_lines = msgspec.json.Encoder().encode_lines
+# The start of a UTF-8 character at the end, or before a mark such as "..." or "[truncated]".
+_CUT = re.compile(
+    rb"(?:[\xc2-\xdf]|[\xe0-\xef][\x80-\xbf]?|[\xf0-\xf4][\x80-\xbf]{0,2})(?=[ -~]{0,16}\Z)"
+).search
+_UNCUT_BYTES = 480  # RFC 5424 lets nobody truncate a shorter message
 
 
 @dataclass(eq=False, repr=False)
@@ -127,6 +133,8 @@ class LogRecords(Block, Searchable[Bools]):
             try:
                 if len(text) > spans.MOST_BYTES:
                     raise Unfit(spans.TOO_LONG)
+                if self.first_line is None or isinstance(self.grammar, Syslog):
+                    text = _without_cut_character(text)
                 string = decoded(text.removeprefix(BOM_UTF8), self.guesses)
                 strings.append(string.replace("\r\n", "\n") if self.first_line else string)
             except Unfit as unfit:
@@ -154,7 +162,8 @@ class LogRecords(Block, Searchable[Bools]):
     def _time(self, is_string: bool, cell: str) -> Any:
         text = self.grammar.unquoted(cell)
         try:
-            return self.calendar.iso(text) or (text if is_string else self.grammar.natural(cell))
+            converted = self.grammar.timestamp(text, self.calendar)
+            return converted or (text if is_string else self.grammar.natural(cell))
         except Unfit as unfit:
             return unfit
 
@@ -167,6 +176,19 @@ class LogRecords(Block, Searchable[Bools]):
 def for_inference(blocks: Sequence[Block]) -> list[Block]:
     """The type of log records is inferred as that of their JSON."""
     return [each.as_json if isinstance(each, LogRecords) else each for each in blocks]
+
+
+def _without_cut_character(text: bytes) -> bytes:
+    """Replace the UTF-8 character in which a syslog message was truncated with U+FFFD."""
+    if not (cut := _CUT(text, max(0, len(text) - 20))):
+        return text
+    head, mark = text[: cut.start()], text[cut.end() :]
+    if head.isascii() and (mark not in (b"", b"...") or len(text) < _UNCUT_BYTES):
+        return text  # more likely a letter of Windows-1252
+    try:
+        return f"{head.decode()}\ufffd".encode() + mark
+    except UnicodeDecodeError:
+        return text
 
 
 def _is_naive(target: Target) -> bool:

@@ -48,10 +48,12 @@ class LogFormat(LinesFormat):
         self._start = options.multiline and f"^(?:{for_arrow(options.multiline)})"
         self._cr: bool | None = saved.get("cr")  # whether a lone CR ends a line, as the first
         self._first: str | None = saved.get("first")  # its first date, if that has no year
+        self._skips: bool = saved.get("skips", False)  # the rest of a record that is too long
 
     @property
     def state(self) -> dict[str, Any]:
-        return super().state | {"version": VERSION, "cr": self._cr, "first": self._first}
+        state = super().state | {"version": VERSION, "cr": self._cr, "first": self._first}
+        return state | {"skips": True} if self._skips else state
 
     def split(self, text: bytes, final: bool) -> tuple[Block | None, int]:
         if self._cr is None and (found := _FIRST_END(text)):
@@ -85,10 +87,15 @@ class LogFormat(LinesFormat):
         is_suspect = self._line == 1  # a wrong format must not pass for a lack of matches
         if self._start:
             begins = self._begins(text, starts, ends)
+            is_rest = self._skips and not begins[0]
             is_suspect, begins[0] = is_suspect or not begins[0], True
             rows = np.flatnonzero(begins)
             filled = np.maximum.reduceat(np.where(ends > starts, ends, 0), rows)
             starts, ends = starts[rows], np.maximum(filled, starts[rows])
+            if is_rest:  # its lines keep their indices, as empty ones do
+                ends[0] = starts[0]
+            is_long = bool(ends[-1] - starts[-1] > spans.MOST_BYTES)
+            self._skips = is_long or (is_rest and len(rows) == 1)
         written = datetime.fromtimestamp(self.written or time.time(), UTC)
         if self._first is None and self._line <= BANNER_LINES:
             self._first = first_date(text, written, options.year) or None

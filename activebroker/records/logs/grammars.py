@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.records import spans
-from activebroker.records.logs.timestamps import APACHE, BSD, ISO
+from activebroker.records.logs.timestamps import APACHE, EPOCH, ISO, SYSLOG, Calendar
 from activebroker.records.regexes import for_arrow, group_names, numeric_groups
 from activebroker.records.spans import Bools, Ints
 
@@ -53,6 +53,9 @@ class Grammar:
 
     def unquoted(self, text: str) -> str:
         return text
+
+    def timestamp(self, text: str, calendar: Calendar) -> str | None:
+        return calendar.iso(text)
 
     def parse(self, records: pa.Array) -> Iterator[tuple[Ints, Cells]]:
         """The places of the records that fit, in groups that have the same keys."""
@@ -93,15 +96,28 @@ class Syslog(_Fixed):
         program = r'(?P<program>(?:-- )?[^\s:\[{"]+(?: \d[\d.]*)?)'  # not the start of JSON
         host = r'(?P<host>[^\s\[{"]*(?:[^\s:{]|::))'
         rest = rf"(?:{program}(?:\[(?P<pid>[^\s\]]*)\])?:)?(?P<message>.*)"
+        header = (
+            rf"^(?:{priority} *)?1 (?P<time>-|{ISO}) (?P<host>\S+) (?P<program>\S+) (?P<pid>\S+) "
+        )
+        after_time = rf"(?:: +| +(?:{host}(?: +|$))?(?:: )?){rest}"
         super().__init__(
-            rf"^(?:{priority})?(?P<time>{BSD}|{ISO}) +(?:{host}(?: +|$))?{rest}",
-            rf"^(?:{priority})?1 (?P<time>-|{ISO}) (?P<host>\S+) (?P<program>\S+) (?P<pid>\S+) "
-            rf"(?P<msgid>\S+) (?P<data>-|(?:{self._ELEMENT})+)(?: {_BOM}?(?P<message>.*))?$",
-            # As Python's SysLogHandler sends it; but not a damaged message of RFC 5424.
-            rf"^{priority}(?P<message>(?:[^1]|1[^ ]|1 [^\d-]).*)",
+            rf"^(?:{priority} *)?[*.]?(?P<time>{SYSLOG}){after_time}",
+            rf"{header}(?P<msgid>\S+) (?P<data>-|(?:{self._ELEMENT})+)"
+            rf"(?: {_BOM}?(?P<message>.*))?$",
+            # Near RFC 5424: no structured data, malformed data, an epoch time, or fewer fields.
+            rf"{header}-(?: {_BOM}?(?P<message>.*))?$",
+            rf"{header}(?P<msgid>\S+) (?P<message>\[.*)",
+            rf"^{priority} *1 (?P<time>{EPOCH}|{SYSLOG}){after_time}",
+            # Cisco: a counter; perhaps a host, a sequence number and a card; any name for the zone.
+            rf"^{priority} *\d*: ?(?:\d+: )?(?:{host}:? )??(?:\d+: )?(?:\w+/[\w/]+:)?"
+            rf"[*.]?(?P<time>{SYSLOG})(?: [A-Za-z]+)? ?: +{rest}",
+            rf"^{priority}(?P<message>.*)",  # as Python's SysLogHandler sends it
         )
         self.numbers = {"pid"}
         self._strings = {"host", "program", "msgid", "message"}
+
+    def timestamp(self, text: str, calendar: Calendar) -> str | None:
+        return calendar.of_syslog(text)
 
     def _fields(self, groups: Cells) -> Cells:
         messages = [each.strip(" \t") for each in groups["message"]]

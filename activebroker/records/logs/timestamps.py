@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from zoneinfo import ZoneInfo
 
@@ -16,6 +16,15 @@ BSD = rf"({_NAMES}) +(\d\d?) (?:(\d{{4}}) )?(\d\d:\d\d:\d\d(?:\.\d+)?)(?: (20\d\
 ISO = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)?"
 APACHE = rf"\d\d/(?:{_NAMES})/\d{{4}}:\d\d:\d\d:\d\d [+-]\d{{4}}"
 _BSD, _ISO, _APACHE = (re.compile(each, re.ASCII) for each in (BSD, ISO, APACHE))
+# Hours east of UTC. The option `zone` has to resolve the names that several zones share.
+_OFFSETS = {
+    "UTC": 0, "GMT": 0, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "MSK": 3, "SAST": 2,
+    "EST": -5, "EDT": -4, "CDT": -5, "MST": -7, "MDT": -6, "PST": -8, "PDT": -7, "BRT": -3,
+    "HKT": 8, "SGT": 8, "JST": 9, "KST": 9, "AEST": 10, "AEDT": 11, "NZST": 12, "NZDT": 13,
+}  # fmt: skip
+_ZONE = rf"{'|'.join(_OFFSETS)}|AST|BST|CST|IST|[+-](?:0\d|1[0-4]):?[0-5]\d"
+SYSLOG = rf"(?:(?:20\d\d )?{BSD}|{ISO})(?: (?:{_ZONE}))?"
+EPOCH = r"\d{10}(?:\.\d+)?"
 _SECONDS = {f":{each:02}" for each in range(60)}
 HALF_YEAR = timedelta(days=183)
 _SLACK = timedelta(days=1)  # for time zones, wrong clocks, and lines that are out of order
@@ -40,7 +49,29 @@ class Calendar:
             return (known := self._minutes[minute]) and f"{known[:16]}{text[17:20]}Z"
         return self._converted(text)
 
-    def _converted(self, text: str) -> str | None:
+    def of_syslog(self, text: str) -> str | None:
+        """Convert a timestamp of the forms `SYSLOG` and `EPOCH`, as `iso` does."""
+        if converted := self._converted(text):
+            return converted
+        if re.fullmatch(EPOCH, text):
+            return self._converted(
+                f"{datetime.fromtimestamp(int(text[:10]), UTC):%FT%T}{text[10:]}Z"
+            )
+        text = re.sub(r"^(\d{4}) (\w+ +\d+)", r"\2 \1", text)
+        local, _, name = text.rpartition(" ")
+        return self._converted(local, name) if re.fullmatch(_ZONE, name) else self._converted(text)
+
+    def _zone_of(self, time: datetime, name: str) -> tzinfo:
+        """The zone of a local time. The `name` beside the time may be empty."""
+        if name.startswith(("+", "-")):
+            return datetime.strptime(name, "%z").tzinfo or UTC
+        if name in _OFFSETS and not (self._zone and self._zone.tzname(time) == name):
+            return timezone(timedelta(hours=_OFFSETS[name]))
+        if self._zone is None:
+            _warn("zone", f"UTC, since {name} is ambiguous" if name else "UTC")
+        return self._zone or UTC
+
+    def _converted(self, text: str, zone: str = "") -> str | None:
         remedy = ""
         if _APACHE.fullmatch(text):
             whole = f"{text[7:11]}-{_MONTHS[text[3:6]]}-{text[:2]}T{text[12:20]}{text[21:]}"
@@ -56,9 +87,7 @@ class Calendar:
             return None
         try:
             if (time := datetime.fromisoformat(whole)).tzinfo is None:
-                time = time.replace(tzinfo=self._zone or UTC)
-                if self._zone is None:
-                    _warn("zone", "UTC")
+                time = time.replace(tzinfo=self._zone_of(time, zone))
             return time.astimezone(UTC).isoformat()[:-6] + "Z"
         except (ValueError, OverflowError):
             raise Unfit(f"there is no time {text!r}{remedy}", "time") from None
