@@ -9,7 +9,15 @@ from typing import Any
 from activebroker.core.errors import InvalidOption, suggestion
 from activebroker.io.sink import Sink
 from activebroker.io.source import Source
-from activebroker.io.url import FILE, VARIABLE, BuiltInUrl, Url, scheme_of
+from activebroker.io.url import (
+    FILE,
+    VARIABLE,
+    WEB,
+    BuiltInUrl,
+    Url,
+    refuse_variable_in_path,
+    scheme_of,
+)
 
 SOURCES, SINKS = "activebroker.sources", "activebroker.sinks"
 
@@ -18,8 +26,11 @@ def url_of(group: str, given: str | os.PathLike[str], /, **options: Any) -> Url:
     """Read the URL of one of the SOURCES or SINKS. Raises InvalidOption."""
     scheme = scheme_of(os.fspath(given))
     if scheme == VARIABLE and (not isinstance(given, str) or os.path.lexists(given)):
-        scheme = FILE
-    return url_class(group, scheme).parse(given, **options)
+        return Url.parse(given, **options)
+    url = url_class(group, scheme).parse(given, **options)
+    if scheme == FILE or (isinstance(url, BuiltInUrl) and scheme not in (VARIABLE, *WEB)):
+        refuse_variable_in_path(os.fspath(given))
+    return url
 
 
 def url_class(group: str, scheme: str) -> type[Url]:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import html
+import json
 import os
 import re
+from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
-from urllib.parse import quote, unquote
+from urllib.parse import quote, quote_plus, unquote
 
 import msgspec
 
@@ -31,7 +34,14 @@ _SECRET = re.compile(
 _HOST = re.compile(r"(\[[^]]*\]|[^:]*)(:\d+|:\$\{\w+\})?")
 _CUT = re.compile(r"@[^&]*/|(^|&)[^=&]*@")
 _INNER = re.compile(r"://[^/@:]*:([^/@]+)@")  # the password of a URL in an option
+_LOGIN = re.compile(r"://([^/@:]*:[^/@]+)@")
 _VARIABLE = re.compile(r"\$\{(\w+)\}")
+# A mistyped URL, or a connection string in another notation.
+_NO_PATH = re.compile(
+    r"://|(^|/)\W*jdbc:|(^|[\s;?&])(password|pwd) ?="
+    r"|(^|\w\w:[/\\]|//)[\w.%-]+:[^/\\@]+@[\w.-]+(:\d+|/|$)",
+    re.IGNORECASE,
+)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -56,6 +66,7 @@ class Url:
         if not text:
             raise InvalidOption("Expected a URL or the path of a file, got an empty string.")
         if not (found := _SCHEME.match(text)):
+            refuse_mistyped_url(text)
             return cls(FILE, path=text, options=options)
         scheme, rest = found[1].lower(), text[found.end() :]
         if scheme == FILE:
@@ -103,16 +114,21 @@ class Url:
 
     def scrubbed(self, text: str) -> str:
         """A message without this URL's secrets."""
-        for secret in sorted(self._secrets(), key=len, reverse=True):
-            text = text.replace(secret, HIDDEN).replace(quote(secret, safe=""), HIDDEN)
+        spellings = (each for secret in self._secrets() for each in _spellings(secret))
+        for spelling in sorted(spellings, key=len, reverse=True):
+            text = text.replace(spelling, HIDDEN)
         return text
 
     def _secrets(self) -> Iterable[str]:
         # A user without a password is a token.
         is_token = self.password is None and self.scheme not in POSTGRESQL
         found = [self.user if is_token else self.password]
+        if found[0]:
+            found.append(_basic(f"{self.user}:{self.password or ''}"))
         for name, value in _leaves(self.options):
             found += [value] if _SECRET.search(name) else _INNER.findall(value)
+            logins = [value] if "user.info" in name else map(unquote, _LOGIN.findall(value))
+            found += map(_basic, logins)
             if name.startswith("headers.") and name.lower() != "headers.content-type":
                 words = value, *value.split()[1:]  # as in "Bearer TOKEN"
                 found += [each for each in words if len(each) >= _SHORTEST]
@@ -186,6 +202,34 @@ def scheme_of(text: str) -> str:
     return VARIABLE if _VARIABLE.fullmatch(text) else FILE
 
 
+def refuse_mistyped_url(path: str) -> None:
+    """Raise InvalidOption if a path looks like a server's address, since paths are shown whole."""
+    if _NO_PATH.search(path) and not os.path.lexists(path):
+        raise InvalidOption(
+            "Expected a path or scheme://user:password@host/path, got a malformed URL, which is "
+            "not shown since it may have a password. Remove any space, quote or jdbc: before the "
+            "scheme. If it is a file, write file:// before it.",
+            cause="invalid",
+        )
+
+
+def refuse_variable_in_path(text: str) -> None:
+    """Raise InvalidOption for `${NAME}` in a path or a URL's path, unless a file has that name."""
+    if _VARIABLE.fullmatch(text.removeprefix("./")):  # the documented way to name such a file
+        return
+    path = text
+    if scheme := _SCHEME.match(text):
+        path = text[scheme.end() :].partition("?")[0]
+        path = path if scheme[1].lower() == FILE else "".join(path.partition("/")[1:])
+    for found in re.finditer(r"\$\{(\w+)[^/}]*\}[^/]*", path):
+        if not os.path.lexists(os.path.expanduser(path[: found.end()])):  # noqa: PTH111
+            raise InvalidOption(
+                f"${{{found[1]}}} is not expanded in a path. Insert its value yourself, as with "
+                "os.path.expandvars. For a literal $, write %24 in a URL such as file:///path.",
+                cause="invalid",
+            )
+
+
 def recast(url: Url, cls: type[Url]) -> Url:
     return cls(url.scheme, url.host, url.path, url.user, url.password, url.options)
 
@@ -197,6 +241,18 @@ def is_webhook(url: Url) -> bool:
 def identity(url: Url) -> str:
     """What tells it from another connector's URL. It may have a secret: never show it."""
     return f"{url}{url.path}" if is_webhook(url) else str(url)
+
+
+def _basic(login: str) -> str:
+    """Encode `user:password` as HTTP's Basic authentication does, without the padding."""
+    return b64encode(login.encode(errors="replace")).decode().rstrip("=")
+
+
+def _spellings(secret: str) -> list[str]:
+    """The forms in which a server may quote a secret: as it is, or in a URL, JSON or HTML."""
+    in_json = json.dumps(secret)[1:-1]
+    escaped = in_json, in_json.replace("/", r"\/"), in_json.replace("+", r"\u002B")
+    return [secret, quote(secret, safe=""), quote_plus(secret), html.escape(secret), *escaped]
 
 
 def _leaves(value: Any, name: str = "") -> Iterator[tuple[str, str]]:

@@ -433,3 +433,56 @@ def test_retry_after_is_in_milliseconds_if_the_reset_says_so(channel, server, wa
         supplier.publish_batch(numbered(1))
         assert "wait 900 s" in error_of(sink, "retrying")
         sink.close(discard=True)
+
+
+@pytest.mark.parametrize(
+    ("status", "options"), [(303, {}), (302, {"accept": "302"}), (409, {"accept": [302, 409]})]
+)
+def test_an_answer_that_means_success_is_not_repeated(channel, server, status, options):
+    server.answer = lambda seen: (status, {"Location": f"{server.url}/result"}, "")
+    assert not deliver(channel, server.url, numbered(2), **options)
+    assert [each.json for each in server.seen] == numbered(2)
+
+
+@pytest.mark.parametrize(("status", "location"), [(302, "/result"), (303, "https://127.0.0.1/")])
+def test_an_ambiguous_redirect_fails_the_sink_until_it_is_accepted(
+    channel, server, status, location
+):
+    server.answer = lambda seen: (status, {"Location": location}, "")
+    sink = channel.add_sink(server.url)
+    channel.supplier().publish_batch(numbered(2))
+    until(lambda: f"accept={status}" in str(sink.status()["error"]), "it fails")
+    assert len(server.seen) == 1
+    sink = channel.add_sink(server.url, accept=status)
+    until(lambda: sink.status()["written"] == 2, "both are delivered")
+    sink.close()
+
+
+def test_a_redirect_to_a_login_page_is_no_delivery(channel, server):
+    server.answer = lambda seen: 200 if server.seen else (303, {"Location": "/users/sign_in"}, "")
+    assert not deliver(channel, server.url, numbered(2))
+    assert bodies(server) == numbered(2)
+
+
+@pytest.mark.parametrize("first", [[reset, 409, 409], [504, 409], [(409, {}, "key in progress")]])
+def test_a_request_in_progress_is_repeated_with_its_key(channel, server, first):
+    answers = iter(first)
+    server.answer = lambda seen: next(answers, 200)
+    assert not deliver(channel, server.url, numbered(4), batch=10)
+    assert bodies(server) == [numbered(4)] and len({each.key for each in server.seen}) == 1
+
+
+def test_an_endless_conflict_after_a_lost_answer_is_reported(channel, server, monkeypatch):
+    monkeypatch.setattr("activebroker.io.webhook.sink.LONGEST_CONFLICT", 0.01)
+    server.answer = lambda seen: 409 if server.seen else reset
+    errors = deliver(channel, server.url, numbered(4), batch=10)
+    assert ["may have succeeded" in each for each in errors] == [True] * 4
+    assert len({each.key for each in server.seen}) == 1
+
+
+@pytest.mark.parametrize("header", ["Authorization", "Proxy-Authorization"])
+def test_a_quoted_basic_login_is_hidden(channel, server, header):
+    server.answer = lambda seen: (400, {}, seen.headers[header].replace("/", r"\/"))
+    url, proxy = (server.url.replace("//", f"//{user}:%3F%3F%3F@") for user in ("me", "us"))
+    [error] = deliver(channel, url, numbered(1), proxy=proxy.removeprefix("http://"))
+    assert "'Basic ***'" in error

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import InvalidArgument, PayloadRefused
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.io.stores import is_store_url, log_url
+from activebroker.io.url import refuse_variable_in_path
 from activebroker.node.dataplane.stage.store_log_stage import IS_SLOW
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.roles import IN_FOLDER
@@ -29,6 +30,7 @@ def request_log(
     """`body` has the path as the user gave it."""
     assert body.log is not None
     path = body.log.path
+    refuse_variable_in_path(path)
     if not is_store_url(path):
         _check_local(path, body.at, [*options, *["commit_interval"] * (interval is not None)])
         return membership.derive_channel(body)

@@ -30,6 +30,11 @@ class Answer(NamedTuple):
     status: int
     text: str
     retry_after: float
+    location: str
+
+
+class AnswerLost(ConnectionError):
+    """The request may have reached the server."""
 
 
 class _Final(http.client.HTTPResponse):
@@ -79,23 +84,27 @@ class Client:
 
     def send(self, method: str, request: Request) -> Answer:
         """Raises ConnectionError, ConnectorFailed."""
-        began = time.monotonic()
+        began, failure = time.monotonic(), ConnectionError
         try:
-            return self._exchange(self._connected(), method, request)
+            connection, failure = self._connected(), AnswerLost
+            return self._exchange(connection, method, request)
         except _BROKEN as error:
             self.close()
             if isinstance(error, ssl.SSLCertVerificationError):
                 raise untrusted(self._url, error) from None
-            why = error_line(error.__cause__ or error)
+            why = self._scrubbed(error_line(error.__cause__ or error))
             if time.monotonic() - began >= self._timeout:
                 why = f"the `timeout` of {self._timeout:g} s has passed"
             via = f" through {self._proxy}" if self._proxy else ""
-            raise ConnectionError(f"No answer from {self._url.host}{via}: {why}") from None
+            raise failure(f"No answer from {self._url.host}{via}: {why}") from None
 
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+    def _scrubbed(self, text: str) -> str:
+        return self._url.scrubbed(self._proxy.scrubbed(text) if self._proxy else text)
 
     def _connected(self) -> _Plain:
         if self._connection is None or not self._connection.is_connected:
@@ -132,7 +141,8 @@ class Client:
                     reset = float(response.headers.get("X-RateLimit-Reset-After", "inf"))
                     if wait > 60 and abs(wait / 1000 - reset) < 1:  # Discord's milliseconds
                         wait = max(wait / 1000, reset)
-                return Answer(response.status, self._text(response, sock), wait)
+                text = self._scrubbed(self._text(response, sock))
+                return Answer(response.status, text, wait, response.headers.get("Location", ""))
         finally:
             watchdog.cancel()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import random
+import re
 import time
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
@@ -21,13 +22,20 @@ from activebroker.io.paced_sink import Backlog, PacedSink, Progress
 from activebroker.io.sink import Refused
 from activebroker.io.tls import TlsOptions, addresses
 from activebroker.io.url import Url
-from activebroker.io.webhook.client import Client
+from activebroker.io.webhook.client import AnswerLost, Client
 from activebroker.io.webhook.template import Request, Template
 
 FIRST_WAIT, LONGEST_WAIT, LONGEST_RETRY_AFTER = 0.05, 10.0, 3600.0  # seconds
 FIRST_REFUSALS = 3  # fail a sink that has delivered nothing, unless more events wait
+LONGEST_CONFLICT = 300.0  # seconds for which a 409 may mean that an earlier attempt still runs
 _TEMPORARY = {408, 421, 423, 425, 429, *range(500, 600)} - {501, 505}
 _OF_THE_EVENT = {400, 409, 413, 414, 422, 431}
+_OF_A_GATEWAY = {502, 504, 524}  # the server behind it may still be working
+_IN_PROGRESS = re.compile(
+    r"(?is)(?=.*(idempoten|\bkey\b)).*(in.progress|outstanding|processing|being processed)"
+).match
+_LOGIN_PAGE = re.compile(r"(?i)(log|sign)[-_]?[io]n\b|\b(o?auth2?|authorize|sso|saml)\b").search
+_Status = Annotated[int, Meta(ge=200, le=499)]
 
 
 class Options(TlsOptions, kw_only=True, frozen=True):
@@ -40,6 +48,7 @@ class Options(TlsOptions, kw_only=True, frozen=True):
     retries: Annotated[int, Meta(ge=0)] | None = None
     max_refused: Annotated[int, Meta(ge=0, le=10_000)] = 20
     proxy: str | None = None
+    accept: _Status | tuple[_Status, ...] = ()
 
 
 @dataclass
@@ -69,6 +78,9 @@ class WebhookSink(PacedSink):
         self._error: Exception | None = None
         self._not_before, self._wait = 0.0, FIRST_WAIT
         self._tolerated = min(FIRST_REFUSALS, options.max_refused)  # until the next delivery
+        self._accepted = (options.accept,) if isinstance(options.accept, int) else options.accept
+        self._unanswered = ""  # the key of a request on which the server may still be working
+        self._conflict = "", 0.0  # the key of the last request that was in progress, and since when
 
     def open(self, context: Context) -> None:
         self._template.check(context.type)
@@ -147,16 +159,35 @@ class WebhookSink(PacedSink):
         self._not_before = time.monotonic() + (1 / options.rate if options.rate else 0)
         assert self._client is not None
         try:
-            status, text, retry_after = self._client.send(options.method, request)
+            status, text, retry_after, location = self._client.send(options.method, request)
         except (ConnectionError, ConnectorFailed) as error:
+            if isinstance(error, AnswerLost):
+                self._unanswered = request.key
             self._back_off(error)
             return None
-        if 200 <= status < 300:
+        may_be_done = status in (302, 303) and not _LOGIN_PAGE(location.partition("?")[0])
+        has_result = may_be_done and status == 303 and self._is_same_origin(location)
+        if 200 <= status < 300 or status in self._accepted or has_result:
             cursor.suspects = cursor.crashes = 0
             self._tolerated, self._wait = options.max_refused, FIRST_WAIT
             return outcomes
-        text = shortened(" ".join(self.url.scrubbed(text).split()), 200)
+        text = shortened(" ".join(text.split()), 200)
         answer = f"{self.url.host} answered {status}" + (f": {text!r}." if text else ".")
+        if may_be_done:  # each retry could store the events again
+            remedy = (
+                f"If the server has processed the request, set accept={status}; otherwise give the "
+                "URL to which it redirects. The next attempt is in an hour."
+            )
+            failure = ConnectorFailed(f"{answer} {remedy}", cause="refused")
+            self._back_off(failure, LONGEST_RETRY_AFTER)
+            return None
+        if status in _OF_A_GATEWAY:
+            self._unanswered = request.key
+        if status == 409 and (request.key == self._unanswered or retry_after or _IN_PROGRESS(text)):
+            if self._awaits_result(request.key, answer, retry_after):
+                return None
+            # The halves of a batch would have new keys, and could be stored a second time.
+            return [each or f"{answer} An earlier attempt may have succeeded." for each in outcomes]
         cursor.crashes += status == 500
         is_hopeless = options.retries is not None and cursor.crashes > options.retries
         is_unknown = status in (404, 410) and not self._template.has_fixed_url
@@ -169,6 +200,19 @@ class WebhookSink(PacedSink):
             return None
         cursor.suspects += 1
         return [each or answer for each in outcomes]
+
+    def _is_same_origin(self, location: str) -> bool:
+        origin = re.match(r"(?:\w+:)?//[^/?#]*", location.lower())
+        return not origin or f"{self.url.scheme}://{self.url.host}".lower().endswith(origin[0])
+
+    def _awaits_result(self, key: str, answer: str, retry_after: float) -> bool:
+        """Schedule a retry of a request that is in progress, unless that has taken too long."""
+        if self._conflict[0] != key:
+            self._conflict = key, time.monotonic()
+        if time.monotonic() - self._conflict[1] >= LONGEST_CONFLICT:
+            return False
+        self._back_off(ConnectionError(f"{answer} Waiting for an earlier attempt."), retry_after)
+        return True
 
     def _fail(self) -> None:
         text = (
