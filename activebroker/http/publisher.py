@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Annotated, Any
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from pydantic import BaseModel, Field
@@ -36,7 +38,8 @@ from activebroker.records.natives import item_of
 from activebroker.records.target import Target, Unfit, target_of
 from predicate_extract import TRUE
 
-SHOWN = 100  # bad records
+SHOWN = 100  # bad records, after which the rest of a body is not read
+PIECE = 128 << 10  # bytes that are parsed at a time
 # In JSON: what may be no finite number, or a lone surrogate.
 UNUSUAL = r"NaN|Infinity|\\u[dD]|[\s:,\[]-?[\d.]+[eE]\+?\d|\d{300}"
 SHORT = 2 << 10  # bytes
@@ -171,23 +174,33 @@ def _few(body: bytes, type_: EventType) -> list[Any] | None:
 
 def parsed_body(body: bytes, lines: bool, type_: EventType) -> Decoded | None:
     """None for an empty body. Raises a Refusal."""
+    splitter = splitter_for("jsonl" if lines else "json", ReadOptions())
+    parts: list[Decoded] = []
+    bad: list[BadRecord] = []
+    first = 0
     try:
-        splitter = splitter_for("jsonl" if lines else "json", ReadOptions())
-        block = splitter.feed(body, final=True)
+        for block in splitter.blocks(body, PIECE):
+            decoded = block.decode(type_, TRUE)
+            bad += (
+                BadRecord(line=each.line or 1, field=each.field, message=encodable(each.reason))
+                for each in decoded.bad[: SHOWN - len(bad)]
+            )
+            if len(bad) == SHOWN:
+                break
+            parts.append(replace(decoded, rows=decoded.rows + first))
+            first += len(block)
     except ConnectorFailed:
         text = "The body is not a JSON object, an array of objects or lines of them, up to 16 MiB."
         raise Refusal(400, "EventRefused", text) from None
-    if block is None:
-        return None
-    decoded = block.decode(type_, TRUE)
-    if decoded.bad:
-        bad = [
-            BadRecord(line=each.line or 1, field=each.field, message=encodable(each.reason))
-            for each in decoded.bad[:SHOWN]
-        ]
-        text = f"Nothing was published, since {len(decoded.bad):,} of the records are bad."
+    if bad:
+        count = f"at least {SHOWN}" if len(bad) == SHOWN else len(bad)
+        text = f"Nothing was published, since {count} of the records are bad."
         raise Refusal(422, "EventRefused", f"{text} Line {bad[0].line}: {bad[0].message}", bad)
-    return decoded
+    if len(parts) < 2:
+        return parts[0] if parts else None
+    rows = np.concatenate([part.rows for part in parts])
+    columns = zip(*(part.columns for part in parts), strict=True)
+    return Decoded(rows, list(map(pa.concat_arrays, columns)), (), len(rows))
 
 
 def _are_plain(texts: pa.Array) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Protocol
 
 from activebroker.core.errors import ConnectorFailed
@@ -110,6 +110,22 @@ class Splitter:
             rest = self._size_in_stream(text[used:])
         self._drop(len(self._pending) - undecoded - rest)
         return block
+
+    def blocks(self, data: bytes, size: int) -> Iterator[Block]:
+        """Split a whole stream lazily, `size` bytes at a time. Raises as `feed` does."""
+        self._pending = data
+        if not self._find_encoding(final=True):
+            return
+        text, undecoded = self._as_utf8(final=True)
+        text += b"\xff" if undecoded else b""
+        if (name := self._find_format(text, final=True)) is None:
+            return
+        format, start = self._made(name, None), 0
+        for end in range(size, len(text) + size, size):
+            block, used = format.split(text[start:end], end >= len(text))
+            start += used
+            if block is not None:
+                yield block
 
     def _is_quiet(self, data: bytes) -> bool:
         """Whether the stream has not grown for `multiline_timeout`."""
