@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
+from itertools import chain
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,7 +19,7 @@ from sigma.processing.transformations import AddConditionTransformation
 from sigma.processing.transformations.external import ExternalSourceBaseTransformation
 from sigma.rule import SigmaRule
 
-from activebroker.core.errors import InvalidFilter
+from activebroker.core.errors import InvalidFilter, LimitExceeded
 from activebroker.filters.rules.correlations import describe
 from activebroker.filters.rules.sigma.conditions import predicate_of
 from activebroker.filters.rules.sigma.document import Context, Document
@@ -32,10 +33,36 @@ _OF_A_RULE = {"title", "logsource", "detection", "correlation", "filter", "actio
 # A fault in these does not change what a rule matches.
 _NOTES = "Identifier Date Modified Status Level Author Related References FalsePositives Fields"
 _HARMLESS = {f"Sigma{each}Error" for each in _NOTES.split()}
+# What YAML aliases, and `action: global` or `repeat`, may add to one file.
+MAX_REPEATED_VALUES = 50_000
+_VALUE_LENGTH = 100  # characters that count as one more value
 
 
 class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+    repeated = 0  # values, in all documents so far
+
+    def repeat(self, values: int) -> None:
+        self.repeated += values
+        if self.repeated > MAX_REPEATED_VALUES:
+            raise LimitExceeded(
+                f"the file's aliases or actions repeat more than {MAX_REPEATED_VALUES:,} values; "
+                "split the file, or write the values out"
+            )
+
+    def _size(self, node: Any, sizes: dict[Any, int]) -> int:
+        """Count a node's values as if its aliases were expanded."""
+        if node in sizes:
+            self.repeat(sizes[node])
+        elif node.id == "scalar":
+            sizes[node] = 1 + len(node.value) // _VALUE_LENGTH
+        else:
+            sizes[node] = MAX_REPEATED_VALUES + 1  # if it contains itself
+            parts = chain.from_iterable(node.value) if node.id == "mapping" else node.value
+            sizes[node] = 1 + sum(self._size(part, sizes) for part in parts)
+        return sizes[node]
+
     def construct_document(self, node: Any) -> Any:
+        self._size(node, {})
         for rule in node.value if node.id == "sequence" else [node]:
             for place, (key, value) in enumerate(rule.value if rule.id == "mapping" else ()):
                 if key.value in ("detection", "filter") and value.id == "mapping":
@@ -58,6 +85,8 @@ class Compiler:
     def documents(self, data: bytes, contexts: dict[int, Context]) -> list[Document]:
         try:
             found = list(_read(data))
+        except LimitExceeded as error:
+            return [Document(skipped=str(error))]
         except Exception as error:  # noqa: BLE001 - it costs only this file
             return [Document(skipped=f"it is not valid YAML: {_why(error)}")]
         documents = [Document() for _ in found]
@@ -122,15 +151,25 @@ def _read(data: bytes) -> Iterator[dict[str, Any]]:
     """The Sigma documents of a file, with what `action: global` and `repeat` add to them."""
     shared: dict[str, Any] = {}
     last: dict[str, Any] = {}
-    for raw in yaml.load_all(data, _Loader):
+    loader = _Loader(data)
+    while loader.check_data():
+        raw = loader.get_data()
         for each in raw if isinstance(raw, list) else [raw]:
             if not isinstance(each, dict) or not _OF_A_RULE & each.keys():
                 continue
             if (action := each.pop("action", None)) in ("global", "reset"):
                 shared = last = each
             else:
-                last = deep_dict_update(deepcopy(last if action == "repeat" else shared), each)
+                base = last if action == "repeat" else shared
+                loader.repeat(_values_in(base))
+                last = deep_dict_update(deepcopy(base), each)
                 yield last
+
+
+def _values_in(raw: Any) -> int:
+    if isinstance(raw, dict | list):
+        return sum(map(_values_in, raw.values() if isinstance(raw, dict) else raw))
+    return 1 + len(str(raw)) // _VALUE_LENGTH
 
 
 def _parsed(raw: dict[str, Any]) -> Any:
@@ -144,6 +183,9 @@ def _parsed(raw: dict[str, Any]) -> Any:
     for error in rule.errors:
         if type(error).__name__ not in _HARMLESS:
             raise error
+    conditions = getattr(rule, "detection", None) or getattr(rule, "filter", None)
+    if conditions is not None and not conditions.detections and rule.errors:
+        raise rule.errors[-1]  # pySigma reports the limit of windash as a fault of `modified`
     return rule
 
 
