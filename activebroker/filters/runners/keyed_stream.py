@@ -26,6 +26,7 @@ from activebroker.filters.keyed import KeyedFilter, lateness_of, ttl_of, waterma
 from activebroker.filters.pickling.namespace import Namespace
 from activebroker.filters.runners.dormant_key import Asleep, Each, State
 from activebroker.filters.runners.keyed_snapshot import Saves
+from activebroker.filters.runners.output_limit import limited
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.tables.binding import timed
 
@@ -58,7 +59,7 @@ class KeyedStream:
         self, cls: type[KeyedFilter], make: Callable[[], KeyedFilter], keys: Keys, names: Namespace
     ) -> None:
         self.instances: dict[Hashable, Each] = {}
-        self.forwarded: list[Event] = []
+        self.forwarded = limited([])
         self.stopped = False  # by `fail`: nothing more is run
         self.event: Event | None = None
         self.newest: Any = None

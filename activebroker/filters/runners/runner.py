@@ -34,6 +34,7 @@ from activebroker.filters.runners.hints import HINTED, add_hint, hint, output_hi
 from activebroker.filters.runners.intercept_calls import call_hook, comparable_state
 from activebroker.filters.runners.map_runs import in_pieces, plain_contents, run_map
 from activebroker.filters.runners.migration import Migration, begin
+from activebroker.filters.runners.output_limit import limited
 from activebroker.filters.runners.results import NO_CONTEXT, Failure, RunContext, RunResult
 from activebroker.filters.runners.row_outputs import append_whole
 from activebroker.filters.runners.transformer import Transformer
@@ -206,6 +207,7 @@ class FilterRunner:
     def _enqueue(
         self, instance: FIFOFilter, events: Iterable[Event], supplier: str, result: RunResult
     ) -> None:
+        instance._forwarded = limited(instance._forwarded)
         enqueue, forwarded = instance.enqueue, instance._forwarded
         kept, attributes = len(forwarded), vars(instance)
         for event, barred in zip(timed(events), WATCH.get().events(), strict=False):
@@ -418,6 +420,7 @@ class FilterRunner:
         result: RunResult,
         name: str = "",
     ) -> None:
+        instance._forwarded = limited(instance._forwarded)
         try:
             WATCH.get().hook(name, hook)
         except BaseException as error:  # noqa: BLE001 - user code

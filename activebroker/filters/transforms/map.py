@@ -14,6 +14,7 @@ from activebroker.events.columns.libraries import model_of
 from activebroker.filters.call_options import is_async
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
+from activebroker.filters.runners.output_limit import FIRST_CHECK, collected
 from activebroker.filters.transforms.output_type import (
     Path,
     class_at,
@@ -92,7 +93,9 @@ class FlatMap(Map):
             raise InvalidFilter("flat_map needs items in a fixed order: return sorted(the set).")
         if type(returned) is GeneratorType:
             returned = map(as_yielded, returned)
-        return [content for content in returned if content is not None]
+        elif type(returned) is list and len(returned) < FIRST_CHECK:
+            return [content for content in returned if content is not None]
+        return collected(content for content in returned if content is not None)
 
 
 def as_yielded(item: Any) -> Any:

@@ -23,6 +23,7 @@ from activebroker.filters.pickling.identity import is_equal
 from activebroker.filters.runners.fast_paths import check_itself
 from activebroker.filters.runners.keyed_runner import KeyedRunner
 from activebroker.filters.runners.keyed_stream import KeyedStream
+from activebroker.filters.runners.output_limit import limited
 from activebroker.filters.runners.runner import SHARED
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.each import only_selects
@@ -73,6 +74,7 @@ class Rule(FilterRunner):
             self.lose(given, error, result)
             return []
         spans: list[tuple[int, int, int]] = []
+        instance._forwarded = limited(instance._forwarded)
         self._enqueue(instance, _noted(given.events, instance._forwarded, spans), supplier, result)
         WATCH.get().rest()
         forwarded, chosen = instance._take(), []
