@@ -168,7 +168,9 @@ class _WholeTable(_SourcedTable[T_co]):
             raise InvalidArgument(f"Only a file or a URL takes {', '.join(options)}.")
         self._stamp = self._look()
         others = [field for field in (self.spec.time, self._deleted) if isinstance(field, str)]
-        self.type, batches, text = read_rows(source, self._declared, self.spec.key, others)
+        self.type, batches, text = read_rows(
+            source, self._declared, self.spec.key, others, self.spec.max_bytes
+        )
         self.spec = structs.replace(self.spec, text=text)
         data = (dump(batch)[0] for batch in batches)
         self._name_after(path, origin or hashlib.sha256(b"".join(data)).hexdigest())
@@ -218,7 +220,8 @@ class _WholeTable(_SourcedTable[T_co]):
                     raise EventRefused(
                         f"The file of table {self.name!r} is gone, or has no header."
                     )
-                batches = read_rows(self._followed, self.type, self.spec.key, ()).batches
+                key, limit = self.spec.key, self.spec.max_bytes
+                batches = read_rows(self._followed, self.type, key, (), limit).batches
                 if self._look() == stamp:  # else it was being written
                     rows = self._kept(batches)
                     if self._joined is not None:

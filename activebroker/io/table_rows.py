@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from activebroker.core.errors import EventRefused, InvalidArgument
-from activebroker.events import JSON, Batch, EventType, from_table
+from activebroker.core.errors import EventRefused, InvalidArgument, LimitExceeded
+from activebroker.events import JSON, Batch, EventType, dump, from_table
 from activebroker.filters.tables.keys import field_values
 from activebroker.io.connector import Context
 from activebroker.io.driver.numbered import Numbered
 from activebroker.io.source import Records, Source
 from activebroker.records import Columns, CsvRows, infer, shape_of, type_from
-from activebroker.records.inferred import widened
+from activebroker.records.decoding import Parsed
+from activebroker.records.inferred import Inferred, keys_of, widened
 from activebroker.records.table_shapes import table_shape
 from predicate_extract import TRUE, Field
 
+log = logging.getLogger(__name__)
+_MEASURED = 8  # one of so many blocks is decoded on trial, until the type is known
+_SLACK = 2  # sizes are estimates here; the table's keeper checks the exact one
 _ROUNDED = re.compile(r"\d([.,]\d+)?E\+\d\d")  # what a spreadsheet makes of a long number
 
 
@@ -30,11 +35,11 @@ class Rows(NamedTuple):
 
 
 def read_rows(
-    given: Any, type: EventType | None, key: Sequence[str], others: Sequence[str]
+    given: Any, type: EventType | None, key: Sequence[str], others: Sequence[str], max_bytes: int
 ) -> Rows:
     """Of a source that ends, a frame or a list. An inferred type has the fields `key` and `others`
-    as they are spelt there. Raises ConnectorFailed, InvalidArgument, and EventRefused for the first
-    bad record: lookups would miss a row that is left out."""
+    as they are spelt there. Raises ConnectorFailed, InvalidArgument, LimitExceeded, and
+    EventRefused for the first bad record: lookups would miss a row that is left out."""
     if type is None and isinstance(given, list | tuple):
         are_dicts = not given or isinstance(given[0], Mapping)
         type = JSON if are_dicts else EventType.of(given[0].__class__)
@@ -42,31 +47,103 @@ def read_rows(
         if type.untyped and hasattr(given, "__arrow_c_stream__"):
             given = pa.table(given).to_pylist()
         return Rows(type, from_table(type, given, "table", "", 0, 0))
-    found = _read(given, type or JSON) if isinstance(given, Source) else _of_frame(given)
+    if not isinstance(given, Source):
+        found = _of_frame(given)
+    else:
+        with closing(_read(given, type or JSON)) as reading:
+            if type is not None:
+                return Rows(type, _batches(reading, type, key, max_bytes))
+            found = _held(reading, key, others, max_bytes)
+    type = _inferred(found, key, others)
     is_text = any(isinstance(records.block, CsvRows) for records in found)
-    rows = Rows(type or _inferred(found, key, others), [], is_text and type is None)
-    type = rows.type
+    return Rows(type, _batches(found, type, key, max_bytes), is_text)
+
+
+def _batches(
+    found: Iterable[Records], type: EventType, key: Sequence[str], max_bytes: int
+) -> list[Batch]:
+    batches, size = [], 0
+    ignored: set[str] = set()
     for records in found:
         numbered = Numbered.of(records, "", 0, repeats=False)
-        if (decoded := records.block.decode(type, TRUE)).bad:
+        decoded = records.block.decode(type, TRUE)
+        if decoded.bad and (added := _added_columns(records, type)):
+            if isinstance(block := records.block, Columns):
+                decoded = Columns(block.batch.drop_columns(list(added))).decode(type, TRUE)
+            else:
+                lenient = EventType.of(type_from(shape_of(type.cls) | {"closed": False}))
+                decoded = block.decode(lenient, TRUE)
+            if not decoded.bad and not added <= ignored:
+                ignored |= added
+                log.warning(
+                    "The table of %s ignores the new columns %s until its program restarts.",
+                    *(records.origin, sorted(added)),
+                )
+        if decoded.bad:
             letter = numbered.letter(decoded, "", 0)
             raise EventRefused(
                 f"A table cannot be made of {letter.origin}: {decoded.bad[0].reason}"
             )
         if (batch := numbered.batch(decoded, type, 0)) is not None:
-            rows.batches.append(batch)
-            for field in key if is_text else ():
+            if (size := size + len(dump(batch)[0])) > _SLACK * max_bytes:
+                raise _too_large(records, max_bytes)
+            batches.append(batch)
+            for field in key if isinstance(records.block, CsvRows) else ():
                 _check_digits(field_values(batch, field), records.origin)
-    return rows
+    return batches
 
 
-def _read(source: Source, type: EventType) -> list[Records]:
+def _added_columns(records: Records, type: EventType) -> set[str]:
+    """The columns that an inferred type lacks. If another is gone, one may be renamed: none."""
+    if not issubclass(type.cls, Inferred) or not shape_of(type.cls)["closed"]:
+        return set()
+    block, known = records.block, set(keys_of(type.cls).values())
+    names = (
+        block.batch.schema.names if isinstance(block, Columns) else keys_of(infer([block])).values()
+    )
+    return set(names) - known if known <= set(names) else set()
+
+
+def _held(
+    reading: Iterable[Records], key: Sequence[str], others: Sequence[str], max_bytes: int
+) -> list[Records]:
+    """Read all blocks, since all decide the type, but stop once they cannot make a table."""
     found: list[Records] = []
+    estimate = measured = count = 0  # `measured` bytes are in the first `count` blocks
+    for records in reading:
+        found.append(records)
+        if isinstance(records.block, Parsed) and records.block.faults:
+            break
+        if len(found) % _MEASURED == 0:
+            estimate += _MEASURED * _size(records, key, others)
+        if estimate > _SLACK * max_bytes:
+            for each in found[count:]:
+                if (measured := measured + _size(each, key, others)) > _SLACK * max_bytes:
+                    raise _too_large(each, max_bytes)
+            estimate, count = measured, len(found)
+    return found
+
+
+def _size(records: Records, key: Sequence[str], others: Sequence[str]) -> int:
+    """The bytes of a block's rows, in the type that this block alone suggests."""
+    with suppress(InvalidArgument):  # it has no rows
+        decoded = records.block.decode(_inferred([records], key, others), TRUE)
+        return int(decoded.rows.nbytes + sum(column.nbytes for column in decoded.columns))
+    return 0
+
+
+def _too_large(records: Records, max_bytes: int) -> LimitExceeded:
+    return LimitExceeded(
+        f"A table of {records.origin} has more than max_bytes = {max_bytes:_}. Raise max_bytes, or "
+        "give a type= with fewer fields."
+    )
+
+
+def _read(source: Source, type: EventType) -> Generator[Records]:
     with closing(source):
         source.open(Context("table", "table", type), {})
         while (more := source.read(0.1)) is not None:
-            found += more
-    return found
+            yield from more
 
 
 def _of_frame(frame: Any) -> list[Records]:

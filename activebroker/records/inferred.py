@@ -12,7 +12,7 @@ from typing import Annotated, Any, ClassVar
 from uuid import UUID
 
 from activebroker.events import EventType, Json, Misfit, Zone
-from activebroker.events.columns.json_text import Parsed
+from activebroker.events.columns.json_text import Parsed, loads
 from activebroker.events.columns.kinds import shown
 from activebroker.events.columns.records import Record
 from activebroker.records.shape_schemas import annotations_in
@@ -50,10 +50,48 @@ _OF_JSON = "int", "float", "int | float", "int | float | str", "str", "bool", "J
 
 
 class Inferred:
-    """The base of inferred classes."""
+    """The base of inferred classes. A row can also be read like the dict of its record."""
 
     __shape__: ClassVar[Shape]
     __inner__: ClassVar[dict[str, type]]  # the classes of nested objects, by field
+    __field_names__: ClassVar[dict[str, str]]  # by key
+
+    def __getitem__(self, key: str) -> Any:
+        value = getattr(self, self.__field_names__.get(key, ""), None)
+        return _record(self)[key] if value is None or isinstance(value, Inferred) else value
+
+    def get(self, key: str, default: Any = None) -> Any:
+        try:
+            return self[key]
+        except KeyError:
+            return default
+
+    def keys(self) -> Collection[str]:
+        return _record(self).keys()
+
+    def __contains__(self, key: object) -> bool:
+        return key in _record(self)
+
+    def __or__(self, other: Mapping[str, Any]) -> dict[str, Any]:
+        return {**_record(self), **other}
+
+    def __ror__(self, other: Mapping[str, Any]) -> dict[str, Any]:
+        return {**other, **_record(self)}
+
+    __iter__ = None  # Python would ask `__getitem__` for 0, 1, …
+
+
+def _record(row: Inferred) -> dict[str, Any]:
+    """The row as a dict. Its text tells absent keys from nulls, and has keys that are no fields."""
+    text = vars(row).get(TEXT)
+    record: dict[str, Any] = loads(text.encode()) if text else {}
+    for key, name in row.__field_names__.items():
+        value = getattr(row, name)
+        if isinstance(value, Inferred):
+            record.setdefault(key, _record(value))
+        elif value is not None or not text:
+            record[key] = value
+    return record
 
 
 def type_from(shape: Shape) -> type:

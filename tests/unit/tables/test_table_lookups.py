@@ -236,6 +236,6 @@ def test_no_kind_of_null_is_found():
 def test_a_row_that_is_taken_for_a_dict_names_the_conversion(text, tmp_path):
     (path := tmp_path / ("t.jsonl" if "{" in text else "t.csv")).write_text(text)
     table = ab.load_table(path, key="k")
-    for use in (lambda e: table["a"]["v"], lambda e: e | table["a"], lambda e: table["a"].get("v")):
+    for use in (lambda e: table["a"].items(), lambda e: table["a"].values()):
         assert "type=ab.Json" in run_filter(ab.Map(use), [{}]).errors[0].error
     assert ab.load_table(path, key="k", type=ab.Json)["a"] == {"k": "a", "v": 1}
