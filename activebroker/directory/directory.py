@@ -417,6 +417,7 @@ class Directory:
         """Resume, or send the copies what an input has changed. Returns whether that did
         anything."""
         if copies.resumed and self._resumption.began is None:
+            self._invitations.load()
             self._resumption.begin()
             self._sources.restore()
             self._invitations.restore()

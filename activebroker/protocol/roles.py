@@ -58,6 +58,8 @@ class SinkRole(_Role, frozen=True):
 class KeeperRole(_Role, frozen=True):
     """Keeps the rows of a lookup table, and checkpoints each change of them at once."""
 
+    right: str = ""  # that its stage enforces, and not its flows: see `execution/table_guard.py`
+
 
 class PartRole(_Role, frozen=True):
     """Runs the partitioner, a key group or the merger of a filter on several brokers."""

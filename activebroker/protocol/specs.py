@@ -100,6 +100,7 @@ class ChannelInfo(msgspec.Struct, frozen=True):
     needs_code: bool = False  # no place can run its filter: upgrade it to the requested one
     warning: str = ""  # for the user who has asked to derive it
     partial: ChannelInfo | None = None  # its parent, if that has its partial results
+    unguarded: str = ""  # why a member's table keeps rows that forbidden rows have replaced
 
 
 class FilterInfo(msgspec.Struct, frozen=True):
@@ -232,6 +233,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     cuts: bool = False  # the subscriber partitions or reads tables, and needs each row's offset
     partitions: bool = False  # it feeds a partitioner, which sends its events to other nodes
     root: str = ""  # the uppermost channel that its events come of
+    guarded: bool = False  # the subscriber has a right, which its own stage enforces
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

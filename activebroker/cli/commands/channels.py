@@ -10,6 +10,7 @@ import typer
 from activebroker.cli.support.console import console, print_json
 from activebroker.cli.support.session import Address, AsJson, Key, report_outcome, visit
 from activebroker.core.errors import (
+    AccessDenied,
     Closed,
     InvalidOption,
     NameTaken,
@@ -36,19 +37,22 @@ def channels(
             if name not in topology.open:
                 hint = suggestion(name, topology.open)
                 raise UnknownChannel(f"There is no channel {name!r}.{hint}", channel=name)
-        entries = list(_entries(fabric, topology, names or sorted(topology.open)))
+        entries = list(_entries(fabric, topology, names))
     if as_json:
         print_json(entries)
     else:
         console().print(catalogue(entries) if entries else "The fabric has no channels.")
 
 
-def _entries(fabric: Fabric, topology: Topology, names: list[str]) -> Iterator[Entry]:
-    for name in names:
+def _entries(fabric: Fabric, topology: Topology, names: list[str] | None) -> Iterator[Entry]:
+    for name in names or sorted(topology.open):
         try:
             yield topology.entry(name, fabric.channel(name).type)
         except (Closed, UnknownChannel, NameTaken):  # it has ended since; or it is a sequencer
             continue
+        except AccessDenied as error:  # a member's pattern covers a channel that it cannot use
+            if names or error.details.get("channel") != name:
+                raise
 
 
 def move(

@@ -73,9 +73,12 @@ class Invitations:
         # Stored records count only when a majority has confirmed that they are the newest.
         self._is_ready = not context.records.durable
 
-    def restore(self) -> None:
+    def load(self) -> None:
+        """Read the stored members, on whose roles the restored channels depend."""
         for name, value in sorted(self._context.records.of(MEMBER, "").items()):
             self._invited[name] = decode(value, type=Invited)
+
+    def restore(self) -> None:
         self._is_ready = True
         if self._invited:
             self._audit.restore()

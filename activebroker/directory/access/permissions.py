@@ -22,7 +22,8 @@ from activebroker.directory.access.audit import Audit
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived, Root
-from activebroker.directory.model.roles import Log, Sequencer
+from activebroker.directory.model.rights import is_key_holders_broker
+from activebroker.directory.model.roles import Keeper, Log, Sequencer
 from activebroker.events import JSON, TypeDescription, TypeRegistry
 from activebroker.filters import Envelope
 from activebroker.protocol.allow_list import Rule, has_pickles, rule_of
@@ -35,6 +36,7 @@ from activebroker.protocol.requests import (
     Derive,
     Join,
     Leave,
+    Move,
     OpenChannel,
     OpenSupplier,
     Reconfigure,
@@ -71,6 +73,8 @@ class Permissions:
                 self._check_author(body)
             if isinstance(body, Reconfigure):
                 self._check_host(body)
+            if isinstance(body, Move | Reconfigure):
+                self._check_guard(body)
         except AccessDenied as error:
             self._audit.refused(caller, _subject(body), f"{type(body).__name__}: {error}")
             raise
@@ -106,6 +110,18 @@ class Permissions:
             cause=Cause.NOT_ALLOWED,
             channel=known.name,
         )
+
+    def _check_guard(self, body: Move | Reconfigure) -> None:
+        """The stage of a guarded table gets rows that its member may not have."""
+        known = self._graph.channels.get(body.channel)
+        stays = isinstance(body, Move) and is_key_holders_broker(body.to)
+        if isinstance(known, Keeper) and known.is_guarded and not stays:
+            raise AccessDenied(
+                f"Table {known.name!r} has a right, so it can only be moved to a broker with the "
+                "fabric's key.",
+                cause=Cause.NOT_ALLOWED,
+                channel=known.name,
+            )
 
     def _check_host(self, body: Reconfigure) -> None:
         """An invited member's broker has only the predicate of another's filter."""

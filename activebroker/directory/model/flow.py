@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay
 from activebroker.directory.model.parts import Outlet
-from activebroker.directory.model.roles import Log, Partitioner
+from activebroker.directory.model.roles import Keeper, Log, Partitioner
 from activebroker.protocol.history import Answer
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offsets, Since
 
@@ -54,6 +54,8 @@ class Flow:
         log: Since | None = None,
     ) -> FlowSpec:
         before = self.channel.root.absent.get(self.outlet.supplier or "", ())
+        made = self.inlet.makes
+        guarded = isinstance(made, Keeper) and made.is_guarded and not member_of(self.inlet.node)
         return FlowSpec(
             self.id,
             self.outlet.id,
@@ -72,9 +74,10 @@ class Flow:
             self.start or log,
             self.inlet.subscriber in before,
             isinstance(self.inlet.makes, Log),
-            right=self.inlet.right,
+            right="" if guarded else self.inlet.right,
+            guarded=guarded,
             member=self.member,
-            aligns=isinstance(made := self.inlet.makes, Derived) and bool(made.envelope.alignment),
+            aligns=isinstance(made, Derived) and bool(made.envelope.alignment),
             cuts=isinstance(made, Derived) and _cuts(made),
             partitions=isinstance(made, Partitioner),
             root=self.channel.root.name,

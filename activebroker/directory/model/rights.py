@@ -12,10 +12,15 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import AccessDenied, Cause
 from activebroker.core.names import member_of
-from activebroker.directory.model.channels import Channel
+from activebroker.directory.model.channels import Channel, Junction
+from activebroker.directory.model.parts import FIXED_PLACES
+from activebroker.directory.model.roles import Keeper, is_plain_keeper
+from activebroker.events import TypeRegistry
+from activebroker.events.columns.generic import members_of
+from activebroker.events.paths import find_path
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.rights import narrowed, why_unfit
-from activebroker.protocol.members import Invited
+from activebroker.protocol.members import PUBLISH, Invited
 
 
 def right_of(invited: Mapping[str, Invited], node: str, author: str = "") -> str:
@@ -38,6 +43,30 @@ def check_right(right: str, channel: Channel) -> None:
             cause=Cause.RIGHT_UNFIT,
             channel=channel.known_as,
         )
+
+
+def is_key_holders_broker(place: str) -> bool:
+    return place not in FIXED_PLACES and not member_of(place)
+
+
+def why_unguarded(invited: Mapping[str, Invited], keeper: Keeper) -> str:
+    """Why a table must not learn that a forbidden row has replaced one of its own, as a clause."""
+    envelope, root = keeper.envelope, keeper.root
+    member = invited.get(envelope.author)
+    if member is None or envelope.table is None or not is_plain_keeper(envelope):
+        return "it was not made by channel.table()"
+    if envelope.table.time is not None:
+        return "with time=, it would show the time of that row"
+    rows = TypeRegistry().resolve(envelope.input or keeper.parent.type)
+    for name in envelope.table.key:
+        if (path := find_path(rows, name)) is None or (path.field and members_of(path.field)):
+            return f"only the member's code knows the values of the key {name!r}, as of an enum"
+    if not is_key_holders_broker(keeper.placement.asked):
+        return "it is not kept at a broker with the fabric's key"
+    publishes = any(role == PUBLISH for role, _ in member.roles)
+    if publishes if isinstance(root, Junction) else member.may(PUBLISH, root.name):
+        return "its member may publish rows, and could find forbidden keys by trial"
+    return ""
 
 
 def restricted(

@@ -8,7 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-from activebroker.core.errors import PayloadRefused
+from msgspec.structs import fields, replace
+
+from activebroker.core.errors import AccessDenied, PayloadRefused
 from activebroker.directory.model.channels import Derived, Made
 from activebroker.filters import Envelope
 from activebroker.filters.partitioned.parcels import group_prefix
@@ -25,9 +27,37 @@ from activebroker.protocol.roles import (
     SequencerRole,
     SinkRole,
 )
-from activebroker.protocol.specs import LOG, SINK, Checkpoint, ConnectorSpec, Cut, LogSpec
+from activebroker.protocol.specs import (
+    LOG,
+    SINK,
+    ChannelInfo,
+    Checkpoint,
+    ConnectorSpec,
+    Cut,
+    LogSpec,
+)
 from derivation.protocol import State
 from predicate_extract import Predicate
+
+_OF_KEEPERS = {
+    "version",
+    "python",
+    "table",
+    "decided",
+    "author",
+    "identity",
+    "lineage",
+    "input",
+    "signature",
+}
+
+
+def is_plain_keeper(envelope: Envelope) -> bool:
+    """Whether an envelope has only the options that `pack_keeper` sets. With others, a stage might
+    hand on its input without a run, and so past its guard."""
+    others = (each for each in fields(envelope) if not (each.required or each.name in _OF_KEEPERS))
+    is_default = all(getattr(envelope, each.name) == each.default for each in others)
+    return is_default and not envelope.exact
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -114,10 +144,30 @@ class Keeper(Derived):
     holders: dict[str, None] = field(default_factory=dict)  # processes that have found it there
     capped: int | None = None  # the oldest version to which its keys upstream limit a reader
     is_broken: bool = False  # its checkpoint is of no use
+    unguarded: str = ""  # why its flows have to enforce its right, if it has one
 
     @property
     def role(self) -> Role:
-        return KeeperRole()
+        return KeeperRole(self.input_right if self.is_guarded else "")
+
+    @property
+    def is_guarded(self) -> bool:
+        """Whether its stage gets all rows, and enforces the right of its member."""
+        return bool(self.input_right) and not self.unguarded
+
+    @property
+    def info(self) -> ChannelInfo:
+        return replace(super(Keeper, self).info, unguarded=self.unguarded)
+
+    def take(self, envelope: Envelope) -> None:
+        is_alike = is_plain_keeper(envelope) and envelope.table == self.envelope.table
+        if self.is_guarded and not is_alike:
+            raise AccessDenied(f"Table {self.name!r} has another definition: choose another name.")
+        Derived.take(self, envelope)
+
+    def within_right(self, interest: Interest) -> Interest:
+        # A member's own predicate must not select among forbidden rows.
+        return EVERYTHING if self.is_guarded else Derived.within_right(self, interest)
 
     @property
     def blocks(self) -> list[str]:

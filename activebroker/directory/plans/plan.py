@@ -10,6 +10,7 @@ from functools import partial
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived, Junction, Root
 from activebroker.directory.model.derivation import Definition, Placement, Recovery
+from activebroker.directory.model.rights import why_unguarded
 from activebroker.directory.model.roles import (
     JoinBranch,
     Keeper,
@@ -81,6 +82,8 @@ def install(context: Context, step: Step) -> Derived:
     channel.inner = tuple({above: None for each in own for above in each.steps})
     for above in channel.inner:
         above.outer = channel
+    if isinstance(channel, Keeper) and channel.input_right:
+        channel.unguarded = why_unguarded(context.invited, channel)
     if channel.envelope.shares:
         channel.shared = Home(context.tell)
     graph.channels[step.name] = channel

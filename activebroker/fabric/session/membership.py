@@ -6,6 +6,7 @@ import itertools
 import logging
 import secrets
 import time
+import warnings
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
@@ -18,6 +19,7 @@ from activebroker.core.errors import (
     ActiveBrokerError,
     Closed,
     DeadlineExceeded,
+    FilterWarning,
     LogUnavailable,
     MoveFailed,
     UnknownPlace,
@@ -256,6 +258,13 @@ class Membership:
         info: ChannelInfo = self.request(body)
         if info.warning:
             log.warning("%s", info.warning)
+        if info.unguarded:
+            text = (
+                f"Table {info.name!r} keeps a row that a row outside the member's right replaces "
+                f"or deletes, because {info.unguarded}. Let publishers first delete such a row by "
+                "an event that the right allows."
+            )
+            warnings.warn(text, FilterWarning, stacklevel=4)
         return self._described(info)
 
     def _described(self, info: ChannelInfo) -> Described:

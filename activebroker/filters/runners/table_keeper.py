@@ -17,6 +17,7 @@ import numpy as np
 from activebroker.core.encoding import exactly
 from activebroker.core.errors import EventRefused, LimitExceeded
 from activebroker.events import Batch
+from activebroker.events.builder import json_batch
 from activebroker.filters.filter import truth
 from activebroker.filters.runners.fast_paths import sketch_of
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
@@ -34,6 +35,7 @@ from activebroker.filters.tables.keys import (
     sorts_of,
 )
 from activebroker.filters.tables.reference import SECOND, TableSpec, nanoseconds
+from activebroker.filters.tables.retraction import RETRACTION, retracted_keys
 from activebroker.filters.tables.segment import GuessedTime, Segment
 from activebroker.filters.tables.store import (
     FORMAT,
@@ -83,6 +85,15 @@ class KeeperRunner(FilterRunner):
         if self.generation.version > before:  # so no two generations have one number
             self._bound(context.floor, result)
         return result
+
+    def _run_held(self, batch: Batch, result: RunResult) -> None:
+        if batch.type.fingerprint != RETRACTION.fingerprint:
+            super()._run_held(batch, result)
+        elif keys := [key for key in retracted_keys(batch) if sorts_of(key) == self._sorts]:
+            empty = json_batch([b"{}"] * len(keys), "", 0, 0)
+            gone = Batch("", empty.type, empty.columns, tombstones=np.ones(len(keys), np.bool_))
+            versions = self.generation.version + 1 + np.arange(len(keys))
+            self.generation.extend(segments_of(gone, keys, versions, []))
 
     def _run(self, batch: Batch, result: RunResult) -> None:
         batch, spec = self._payload.own(batch), self._spec

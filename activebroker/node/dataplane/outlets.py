@@ -399,7 +399,7 @@ class Outlets:
 
     def _carry(self, flow: OutFlow, item: Item) -> None:
         spec = flow.spec
-        if spec.right and isinstance(item, FlowEnded) and item.error is not None:
+        if (spec.right or spec.guarded) and isinstance(item, FlowEnded) and item.error is not None:
             item = structs.replace(item, error=redacted(item.error))
         if spec.cuts and isinstance(item, Chunk):
             item = with_counts(item, self._plane.outlets[spec.outlet].by_seq)

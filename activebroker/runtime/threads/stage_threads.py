@@ -22,6 +22,7 @@ from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.node.execution.executor import Executor, MakeRunner, Work
 from activebroker.node.execution.jobs import Job
 from activebroker.node.execution.supervisor import Died, Supervisor
+from activebroker.node.execution.table_guard import CarryOut, guarded
 from activebroker.node.inputs import Input, StateRead, StateSnapshotted, WorkDone
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.roles import (
@@ -77,7 +78,8 @@ class StageThreads:
             executor = Supervisor(spec, seat, self._store)
         else:
             executor = Executor(spec, self._unpack, self._engines, self._store)
-        worker = self._stages[spec.id] = _StageStrand(executor, seat, self._post)
+        carry_out = guarded(executor.carry_out, spec, self._store, self._key)
+        worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post)
         if isinstance(executor, Supervisor) and executor.loads_at_once:
             self._post(executor.load())  # which takes less than to wake a thread
         else:
@@ -174,9 +176,13 @@ class _StageStrand:
     """One stage's filter and strand. Answers to work report the time that the filter took."""
 
     def __init__(
-        self, executor: Executor | Supervisor, seat: StageProxy | None, post: Post
+        self,
+        executor: Executor | Supervisor,
+        carry_out: CarryOut,
+        seat: StageProxy | None,
+        post: Post,
     ) -> None:
-        self.executor = executor
+        self.executor, self._carry_out = executor, carry_out
         self.seat = seat
         self.strand = POOL.strand()
         role = executor.spec.role
@@ -189,7 +195,7 @@ class _StageStrand:
 
     def carry_out(self, work: Work) -> None:
         begin, began_at = self._clock(), time.monotonic()
-        answers = self.executor.carry_out(work)
+        answers = self._carry_out(work)
         took, seconds = self._clock() - begin, time.monotonic() - began_at
         self._cpu_seconds += took
         for answer in answers:

@@ -23,6 +23,7 @@ from activebroker.node.execution.executor import Answer, Executor, MakeRunner, W
 from activebroker.node.execution.log_writer import LogWriter
 from activebroker.node.execution.sink_writer import SinkWriter
 from activebroker.node.execution.supervisor import Supervisor
+from activebroker.node.execution.table_guard import CarryOut, guarded
 from activebroker.node.inputs import Input, StateFailed, WorkDone
 from activebroker.protocol.roles import (
     LogRole,
@@ -68,6 +69,7 @@ class Workers:
         self.supervisors: dict[int, tuple[Supervisor, DyingSeat]] = {}  # if workers die
         self.store = Store(size=world.options.block or BLOCK_BYTES)
         self.spoiled: set[int] = set()  # stages of which the next payload cannot be unpacked
+        self._guarded: dict[int, CarryOut] = {}  # by stage
         self._world = world
         self._host = host
         self._free_at: dict[int, float] = {}  # by stage: when its thread is free
@@ -122,8 +124,10 @@ class Workers:
                 how = unpack, self.executors, spared, self.store.size
                 seat = DyingSeat(self._world, spec.id, *how)
                 self.supervisors[spec.id] = (supervisor := Supervisor(spec, seat, self.store)), seat
+                self._guarded[spec.id] = guarded(supervisor.carry_out, spec, self.store, KEY)
                 return [supervisor.load()]
             executor = self.executors[spec.id] = Executor(spec, unpack, engines, self.store)
+            self._guarded[spec.id] = guarded(executor.carry_out, spec, self.store, KEY)
             return [executor.load()]
 
         self._work(effect.stage.id, load)
@@ -143,6 +147,7 @@ class Workers:
         def unload() -> list[Input]:
             if effect.stage in self.supervisors:
                 self.supervisors.pop(effect.stage)[0].close()
+            self._guarded.pop(effect.stage, None)
             executor = self.executors.pop(effect.stage, None)
             if executor and (executor.spec.engine == "python" or effect.stage in self._log_threads):
                 executor.close()
@@ -165,7 +170,7 @@ class Workers:
                 if not isinstance(item, str):
                     self._world.count_fields("filters", executor.spec.channel, item)
             try:
-                answers = executor.carry_out(work)
+                answers = self._guarded[work.stage](work)
             except Hangs:
                 return []
             failures = [failure for answer in answers for failure in _failures(answer)]

@@ -1,0 +1,30 @@
+"""The event that makes a member's table drop a row whose successor the member may not see."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from activebroker.core.decoding import decode
+from activebroker.core.encoding import exactly
+from activebroker.events import Batch, EventType
+from activebroker.events.builder import encode
+
+
+@dataclass(frozen=True)
+class _Retraction:
+    packed_key: bytes
+
+
+RETRACTION = EventType.of(_Retraction)
+
+
+def retractions(keys: Iterable[Any], supplier: str) -> Batch:
+    """Make a batch of plain keys, without the order, numbers or times of the events behind them."""
+    return encode(RETRACTION, list(map(_Retraction, sorted(map(exactly, keys)))), supplier, 0, 0)
+
+
+def retracted_keys(batch: Batch) -> list[Any]:
+    keys = [decode(packed, type=Any) for packed in batch.columns["packed_key"].to_pylist()]
+    return [tuple(key) if isinstance(key, list) else key for key in keys]
