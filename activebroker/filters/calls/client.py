@@ -12,7 +12,7 @@ from activebroker.events import Event
 from activebroker.filters.call_options import is_per_place, owner_of
 from activebroker.filters.calls.loop import CallLoop
 from activebroker.filters.filter import CURRENT, FIFOFilter, FunctionFilter, refuse_unrun, truth
-from activebroker.filters.runners.output_limit import collected_async, limited
+from activebroker.filters.runners.output_limit import collected, collected_async, limited
 from activebroker.filters.transforms.map import Map, as_yielded
 
 _ATTEMPT: ContextVar[tuple[Event, list[Event]]] = ContextVar("attempt")
@@ -76,7 +76,7 @@ class Client:
             if instance._many and isinstance(returned, AsyncIterable):
                 items = (as_yielded(each) async for each in returned if each is not None)
                 returned = await collected_async(items)
-            return list(map(event.replace, instance._contents(returned)))
+            return list(map(event.replace, collected(instance._contents(returned))))
         forwarded = limited([])
         _ATTEMPT.set((event, forwarded))
         refuse_unrun(await instance.enqueue(event))

@@ -8,6 +8,7 @@ from typing import Any
 
 from activebroker.events import Batch, Event, EventType, concat
 from activebroker.events.builder import is_bounded, with_contents
+from activebroker.filters.runners.output_limit import collected
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.tables.binding import LOOKUPS
@@ -62,7 +63,7 @@ def run_map(
                 rows.append(row)
                 made.append(returned)
             elif returned is not None:
-                made += (items := instance._contents(returned))
+                made += (items := collected(instance._contents(returned)))
                 rows += [row] * len(items)
         except BaseException as error:  # noqa: BLE001 - even SystemExit must not end a broker
             if lose(row, error):

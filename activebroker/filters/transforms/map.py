@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from copy import copy
 from functools import lru_cache
 from types import GeneratorType
@@ -14,7 +14,6 @@ from activebroker.events.columns.libraries import model_of
 from activebroker.filters.call_options import is_async
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
-from activebroker.filters.runners.output_limit import FIRST_CHECK, collected
 from activebroker.filters.transforms.output_type import (
     Path,
     class_at,
@@ -65,9 +64,10 @@ class Map(Transform):
         return class_at(events, self._part) if self._part else self._output
 
     def enqueue(self, event: Event[Any]) -> None:
-        self._forwarded += map(event.replace, self._contents(self.function(event.content)))
+        for content in self._contents(self.function(event.content)):
+            self._forwarded.append(event.replace(content))  # which may enforce the output limit
 
-    def _contents(self, returned: Any) -> Sequence[Any]:
+    def _contents(self, returned: Any) -> Iterable[Any]:
         """What to forward, given what the function has returned."""
         refuse_unrun(returned)
         return () if returned is None else (returned,)
@@ -83,7 +83,7 @@ class FlatMap(Map):
 
     _many: ClassVar[bool] = True
 
-    def _contents(self, returned: Any) -> Sequence[Any]:
+    def _contents(self, returned: Any) -> Iterable[Any]:
         if returned is None:
             return ()
         if type(returned) not in (list, tuple, GeneratorType) and is_single(type(returned)):
@@ -93,9 +93,7 @@ class FlatMap(Map):
             raise InvalidFilter("flat_map needs items in a fixed order: return sorted(the set).")
         if type(returned) is GeneratorType:
             returned = map(as_yielded, returned)
-        elif type(returned) is list and len(returned) < FIRST_CHECK:
-            return [content for content in returned if content is not None]
-        return collected(content for content in returned if content is not None)
+        return (content for content in returned if content is not None)
 
 
 def as_yielded(item: Any) -> Any:
