@@ -80,7 +80,7 @@ def test_connectors_at_a_broker_are_logged(logged, plain_brokers, tmp_path) -> N
 
 def test_asyncio_logs_too(logged) -> None:
     async def program() -> None:
-        async with aio.embedded() as fabric:
+        async with aio.open(ab.Fabric) as fabric:
             orders = await fabric.channel("orders", ab.Json)
             euros = await orders.map(in_euros)
             async with euros.subscribe(), orders.supplier() as supplier:
