@@ -41,6 +41,7 @@ from predicate_extract import Predicate
 
 LEAST_SEARCHED = 500  # records; the search has a fixed cost
 MOST_SEARCHED_KEYS = 2  # each takes a pass over the bytes, and the parser one for all
+_LONG = 1 << 20  # bytes
 _SPACE = b" \t\r\n"
 _decode_digits = msgspec.json.Decoder(float_hook=float_with_digits).decode
 
@@ -59,7 +60,13 @@ class JsonTexts(Parsed, Searchable[tuple[dict[str, Values], Bools]]):
         is_object &= (ends > starts) & (ends - starts <= spans.MOST_BYTES)
         self.rows = np.arange(self._size)
         if not is_object.all():
-            for row in np.flatnonzero(~is_object & (ends > starts)).tolist():
+            others = np.flatnonzero(~is_object & (ends > starts))
+            if len(others) > 64 + len(data) // 64:  # one pass over the bytes drops blank lines
+                filled = np.flatnonzero(~np.isin(np.frombuffer(data, np.uint8), list(_SPACE)))
+                others = others[
+                    filled.searchsorted(starts[others]) < filled.searchsorted(ends[others])
+                ]
+            for row in others.tolist():
                 is_object[row] = self._trim(row)
             self.rows = self.rows[is_object]
             self._starts, self._ends = self._starts[is_object], self._ends[is_object]
@@ -79,7 +86,9 @@ class JsonTexts(Parsed, Searchable[tuple[dict[str, Values], Bools]]):
             self._starts[row] += len(text) - len(rest)
             self._ends[row] -= len(rest) - len(trimmed)
             return True
-        if trimmed:
+        if trimmed.startswith(b"[") and len(trimmed) > _LONG:  # its objects take 25 times as much
+            self.faults.append(self._fault(row, "expected a JSON object, got an array", text))
+        elif trimmed:
             try:
                 parse(trimmed)
             except Unfit as unfit:

@@ -121,6 +121,7 @@ class DocumentsFormat:
     else between them. With a `key`, the arrays are its values in objects: `{"key": [...]}`."""
 
     name = "documents"
+    most_records: int | None = None  # of a block; the rest is left for the next call
 
     def __init__(self, state: Mapping[str, Any] | None, key: str | None = None) -> None:
         self._key, name = key, re.escape((key or "").encode())
@@ -140,6 +141,9 @@ class DocumentsFormat:
         starts, ends, at = list[int](), list[int](), 0
         strays: dict[int, bytes] = {}  # by index: what is outside the arrays of the key
         while (at := _end(_BETWEEN, text, at)) < len(text):
+            if len(starts) == self.most_records:
+                final = False
+                break
             if not self._in_array and (opened := self._opening(text, at)):
                 self._in_array, self._seen, at = True, 0, opened.end()
                 continue

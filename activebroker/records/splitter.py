@@ -120,8 +120,14 @@ class Splitter:
         text += b"\xff" if undecoded else b""
         if (name := self._find_format(text, final=True)) is None:
             return
-        format, start = self._made(name, None), 0
-        for end in range(size, len(text) + size, size):
+        format, start, end = self._made(name, None), 0, 0
+        if isinstance(format, DocumentsFormat):
+            format.most_records = size // 2
+        used = 0
+        while end < len(text) or (used and start < len(text)):
+            # An incomplete document is scanned again, so its window doubles.
+            step = max(size, end - start) if isinstance(format, DocumentsFormat) else size
+            end = max(end, start + size) if used else end + step
             block, used = format.split(text[start:end], end >= len(text))
             start += used
             if block is not None:

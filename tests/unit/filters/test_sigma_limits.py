@@ -22,6 +22,8 @@ FILES = {
     "merges": (rule("{user: a}", aliases("{a: b}", "{<<: [%s]}")), "repeat more than"),
     "cycle": (rule("{user: &a [*a]}"), "repeat more than"),
     "actions": (rule(f"{{user: {'a' * 50_000}}}") + "---\naction: repeat\n" * 200, "repeat more"),
+    "encodings": (rule(f"{{a{'|base64offset' * 30}: abcdef}}"), "4 encodings"),
+    "dashes": (rule(f"{{a{'|windash' * 9}: x -a -b -c}}"), "windash once"),
     "windash": (rule("{a|windash|contains: x -r -f -t -c}", "modified: never\n"), "windash"),
 }
 

@@ -36,6 +36,22 @@ def test_records_span_pieces(lines, encoding):
     assert list(map(json.loads, decoded.columns[0].to_pylist())) == rows
 
 
+def test_many_records_follow_a_long_one():
+    rows = [{"text": "x" * 17_000}, *[{}] * 2000]
+    assert len(publisher.parsed_body(json.dumps(rows).encode(), False, JSON).rows) == len(rows)
+    with pytest.raises(Refusal, match="ends before the ]"):
+        publisher.parsed_body(json.dumps(rows).encode()[:-1], False, JSON)
+
+
+def test_blank_lines_are_no_records():
+    assert len(publisher.parsed_body((b" {} \n" + b" \t\n" * 200) * 9, True, JSON).rows) == 9
+
+
+def test_a_long_array_is_no_record():
+    with pytest.raises(Refusal, match="Line 2: expected a JSON object, got an array"):
+        publisher.parsed_body(b"{}\n[" + b"{}," * 400_000, True, JSON)
+
+
 def test_a_bad_record_in_a_later_piece_has_its_line():
     with pytest.raises(Refusal, match=r"1 of the records are bad\. Line 2001:"):
         publisher.parsed_body(b"{}\n" * 2000 + b"1\n", True, JSON)

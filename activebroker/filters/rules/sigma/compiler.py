@@ -35,6 +35,8 @@ _NOTES = "Identifier Date Modified Status Level Author Related References FalseP
 _HARMLESS = {f"Sigma{each}Error" for each in _NOTES.split()}
 # What YAML aliases, and `action: global` or `repeat`, may add to one file.
 MAX_REPEATED_VALUES = 50_000
+MAX_ENCODINGS = 4  # among the modifiers of one field
+_ENCODINGS = {"base64", "base64offset", "wide", "utf16", "utf16le", "utf16be"}
 _VALUE_LENGTH = 100  # characters that count as one more value
 
 
@@ -74,7 +76,20 @@ class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[mi
         for key, _ in node.value:  # PyYAML would drop the earlier condition in silence
             if isinstance(key.value, str) and seen.setdefault(key.value, key) is not key:
                 raise ValueError(f"line {key.start_mark.line + 1} repeats the key {key.value!r}")
+            _check_modifiers(key)
         return super().construct_mapping(node, deep)
+
+
+def _check_modifiers(key: Any) -> None:
+    modifiers = key.value.split("|")[1:] if isinstance(key.value, str) else []
+    if (
+        sum(each in _ENCODINGS for each in modifiers) > MAX_ENCODINGS
+        or modifiers.count("windash") > 1
+    ):
+        raise LimitExceeded(
+            f"{key.value!r} multiplies its values too often: give windash once, and at most "
+            f"{MAX_ENCODINGS} encodings"
+        )
 
 
 class Compiler:
