@@ -8,7 +8,7 @@ bad: so the quick ways only have to be right where they give a result.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -20,6 +20,7 @@ from activebroker.records.block import BadRecord, Block, Decoded
 from activebroker.records.inferred import CELLS, TEXT
 from activebroker.records.pacing import PACING
 from activebroker.records.pushdown import Judge, judge_of
+from activebroker.records.shape_schemas import Schemas
 from activebroker.records.spans import NO_ROWS, Bools, Ints
 from activebroker.records.target import Target, Unfit, Values, parsed_type, target_of
 from predicate_extract import FALSE, Predicate
@@ -37,6 +38,7 @@ class Parsed(Block):
 
     rows: Ints
     faults: list[BadRecord]
+    writer_schemas: Callable[[], Sequence[Schemas]] | None = None  # finds those of its records
 
     def decode(self, type: EventType, wanted: Predicate) -> Decoded:
         target = target_of(type)

@@ -22,7 +22,8 @@ from activebroker.events.small_batch import SmallBatch
 from activebroker.records.inferred import CELLS, TEXT
 from activebroker.records.json_blocks import JsonLines
 from activebroker.records.natives import item_of
-from activebroker.records.plain import json_text, output_keys, plain
+from activebroker.records.nesting import leaves
+from activebroker.records.plain import WITH_FLOATS, json_text, output_keys, plain
 from activebroker.records.spans import as_list, cut
 from activebroker.records.target import Target, Unfit, target_of
 from activebroker.records.verbatim import restore, with_digits
@@ -114,6 +115,15 @@ def plain_contents(batch: Batch) -> list[Any]:
         rows: list[Any] = msgspec.to_builtins(objects)
         return rows
     return each_content(batch, plain)
+
+
+def contents_with_floats(batch: Batch) -> list[Any]:
+    """As `plain_contents`, for formats that have NaN and the infinities."""
+    columns = (leaf for column in batch.columns.columns[2:] for leaf in leaves(column))
+    floats = (leaf for leaf in columns if pa.types.is_floating(leaf.type))
+    if not batch.type.untyped and all(pc.all(pc.is_finite(e), min_count=0).as_py() for e in floats):
+        return plain_contents(batch)
+    return each_content(batch, lambda content: plain(content, WITH_FLOATS))
 
 
 def csv_contents(batch: Batch) -> list[Any]:

@@ -8,6 +8,7 @@ from uuid import UUID
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from activebroker.events import EventType, Misfit
 from activebroker.events.columns.containers import FixedTuple
@@ -138,7 +139,10 @@ def _converted(field: pa.Field, column: pa.Array, kind: Kind) -> pa.Array:
         return pa.nulls(len(column), kind.arrow)
     if isinstance(item, JsonValue):
         if is_json(field) or kind_of(field) == "json":
-            return kind.conform(storage(column))
+            texts = storage(column).cast(pa.string())
+            # Parsing checks a text, but rounds its long numbers to floats.
+            is_long = pc.match_substring_regex(texts, r"(^|[:,\[])\s*-?[\d.]{17}")
+            return pc.if_else(is_long, texts, kind.conform(texts))
         values = as_strings(column).to_pylist(maps_as_pydicts="strict")
         return kind.encode(list(map(plain, values)))
     if isinstance(item, Str) and pa.types.is_decimal256(column.type):

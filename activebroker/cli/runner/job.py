@@ -16,7 +16,11 @@ from activebroker.cli.runner.inputs import Input
 from activebroker.cli.runner.parquet_type import parquet_shape
 from activebroker.cli.runner.progress import Reporter
 from activebroker.cli.runner.saved_state import Saved
-from activebroker.cli.runner.source_schemas import declared_shape, schemas_of_tables
+from activebroker.cli.runner.source_schemas import (
+    declared_shape,
+    schemas_of_records,
+    schemas_of_tables,
+)
 from activebroker.cli.runner.type_sample import Needs, Sample
 from activebroker.core.errors import ChannelTypeConflict, InvalidOption, UpgradeFailed, shortened
 from activebroker.events import JSON, EventType
@@ -201,6 +205,9 @@ class Job:
             return shape
         if sample.is_empty:
             return None
+        schemas = schemas_of_records(sample.blocks, self.needs_columns)
+        if shape := declared_shape(schemas, access, where, self.filters):
+            return shape
         sample.check_dates(where, reporter.warn)
         # A type of columns has no hidden field, which `asdict` would copy to the output.
         columns = self.needs_columns or (access.lists_fields and self._has_output)

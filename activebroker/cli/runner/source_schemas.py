@@ -14,7 +14,8 @@ from activebroker.events import JSON, EventType
 from activebroker.filters import FilterSpec
 from activebroker.filters.transforms.transform import BatchTransform
 from activebroker.io.url import POSTGRESQL, BuiltInUrl, Url
-from activebroker.records import type_from
+from activebroker.records import Block, Mappings, infer, type_from
+from activebroker.records.decoding import Parsed
 from activebroker.records.inference import field_names
 from activebroker.records.inferred import Shape
 from activebroker.records.options import listed
@@ -31,6 +32,28 @@ def schemas_of_tables(inputs: Sequence[Input], report: Report) -> list[Schemas]:
     if not all(_is_table(input.url) for input in inputs):
         return []
     return [input.ask(lambda source: source.schemas(), report) for input in inputs]
+
+
+def schemas_of_records(blocks: Sequence[Block], needs_columns: bool) -> list[Schemas]:
+    """The schemas that sampled records were written with; empty if some have none."""
+    schemas: list[Schemas] = []
+    for block in blocks:
+        if not isinstance(block, Parsed) or not len(block.rows):
+            continue
+        if block.writer_schemas is None or not (needs_columns or isinstance(block, Mappings)):
+            return []
+        schemas += [each for each in block.writer_schemas() if each not in schemas]
+    if not schemas:
+        return []
+    # Keys, headers and the like are in no schema.
+    known = {name for each in schemas for name in each.exact.names}
+    inferred = target_of(EventType.of(infer(blocks, strict=True)))
+    added = pa.schema(
+        inferred.type.schema.field(name).with_name(key)
+        for name, key in inferred.keys.items()
+        if key not in known
+    )
+    return [*schemas, Schemas(added, added)]
 
 
 def declared_shape(
@@ -66,8 +89,8 @@ def declared_shape(
         is_restored = not computes and any(test(exact.type) for test in tests)
         return seen if is_read(exact) and not is_restored else exact
 
-    def shape_with(choose: Callable[[pa.Field, pa.Field], pa.Field]) -> Shape:
-        return table_shape([pa.schema(map(choose, *each)) for each in schemas], [], reads)
+    def shape_with(choose: Callable[[pa.Field, pa.Field], pa.Field], widens: bool = False) -> Shape:
+        return table_shape([pa.schema(map(choose, *each)) for each in schemas], [], reads, widens)
 
     shape = shape_with(declared)
     for field in shape["fields"]:
@@ -75,7 +98,7 @@ def declared_shape(
             return None  # whether its strings have offsets
     type = EventType.of(type_from(shape))
     computes = any(may_compute(FilterSpec.of(each), type) for each in filters)
-    return shape | {"source": shape_with(stored)["source"]}
+    return shape_with(declared, computes) | {"source": shape_with(stored)["source"]}
 
 
 def with_column_types(

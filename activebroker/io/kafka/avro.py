@@ -7,11 +7,20 @@ import datetime
 import decimal
 import io
 import json
+import math
+import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
 from activebroker.core.errors import error_line
+from activebroker.events.columns.kinds import Origin
+from activebroker.events.columns.scalars import Decimals
 from activebroker.io.payloads import Undecodable, UnusableSchema
+from activebroker.records.natives import fits_float
+
+_DIGITS = {"millis": 3, "micros": 6}  # of a second
+_DECIMAL = Decimals(38, 18)  # refuses a float that may have lost digits
+_ROUND = "round it in a filter, or change the schema"
 
 
 class Avro:
@@ -57,15 +66,19 @@ class Avro:
 
     def _typed(self, value: Any, schema: Any) -> Any:
         """The value with the bytes, decimals and times that the schema has for JSON's strings."""
-        if not isinstance(value, str | list | dict):
+        if not isinstance(value, str | list | dict | float | int):
             return value
         if isinstance(schema, list):
             return self._in_union(value, schema)
         if isinstance(schema, str):
             schema = self.names.get(schema) or {"type": schema}
         kind = schema["type"]
+        if isinstance(value, int | float):
+            return _number(value, schema)
         if isinstance(value, str):
-            logical = schema.get("logicalType", "").removeprefix("local-").partition("-")[0]
+            logical, _, unit = schema.get("logicalType", "").removeprefix("local-").partition("-")
+            if unit in _DIGITS and re.search(rf"\.\d{{{_DIGITS[unit]}}}0*[1-9]", value):
+                raise ValueError(f"{schema['logicalType']} would cut {value}; {_ROUND}")
             parse = _FROM_STRING.get(logical) or _FROM_STRING.get(kind)
             return parse(value) if parse else value
         if isinstance(value, list):
@@ -88,6 +101,17 @@ def _without_enum_default(part: dict[str, Any]) -> dict[str, Any]:
     if part.get("type") == "enum":
         part.pop("default", None)
     return part
+
+
+def _number(value: float, schema: dict[str, Any]) -> Any:
+    if isinstance(value, bool) or not math.isfinite(value):
+        return value
+    if schema.get("logicalType") == "decimal":
+        return _DECIMAL.convert(value, Origin.RECORD).normalize(decimal.Context(prec=38))
+    may_round = (kind := schema["type"]) == "float" or (kind == "double" and type(value) is int)
+    if may_round and not fits_float(decimal.Decimal(repr(value)), is_single=kind == "float"):
+        raise ValueError(f"a {kind} cannot hold {value}; {_ROUND}")
+    return value
 
 
 def _timestamp(text: str) -> datetime.datetime:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain, islice
 from operator import itemgetter, methodcaller
 from typing import Any
@@ -19,11 +19,13 @@ from activebroker.events import EventType
 from activebroker.events.columns.json_text import dumps, loads
 from activebroker.io.kafka.debezium import Debezium
 from activebroker.io.kafka.registry import Reader
+from activebroker.io.kafka.schemas import schemas_of
 from activebroker.io.kafka.settings import SourceOptions
 from activebroker.io.payload_options import protobuf_of
 from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema
 from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
+from activebroker.records.decoding import Parsed
 from activebroker.records.message_fields import with_members
 from activebroker.records.target import target_of
 from predicate_extract import TRUE
@@ -141,7 +143,9 @@ class Run:
         """Raises ConnectorFailed for a schema that cannot be used."""
         if self._format.is_json:
             return JsonMessages(self._values, self._fields or None)
-        return self._block(range(len(self._values)))
+        block, unwraps = self._block(range(len(self._values))), bool(self._options.unwrap)
+        block.writer_schemas = partial(schemas_of, self._values, self._format.registry, unwraps)
+        return block
 
     def faults(self, type: EventType) -> Sequence[BadRecord] | None:
         """The messages that have values, as bad records; None if one of them is good."""
@@ -155,7 +159,7 @@ class Run:
             count *= 8
         return found
 
-    def _block(self, rows: Sequence[int]) -> Block:
+    def _block(self, rows: Sequence[int]) -> Parsed:
         values = [self._values[row] for row in rows]
         records = [] if self._format.is_json else [self._records[row] for row in rows]
         fields = [self._fields[row] for row in rows] if self._fields else None

@@ -21,7 +21,7 @@ from activebroker.io.kafka.settings import SinkOptions, check_topic, options_of
 from activebroker.io.payload_options import protobuf_of
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.url import Url
-from activebroker.records.encoders import json_messages, plain_contents
+from activebroker.records.encoders import contents_with_floats, json_messages
 from activebroker.records.message_fields import without_members
 from activebroker.records.options import listed
 from activebroker.records.verbatim import with_digits
@@ -154,7 +154,7 @@ class KafkaSink(Sink):
         """The events as JSON values or texts, and the values of their messages."""
         encoder = self._writer or self._protobuf
         takes_json = self._writer.takes_json if self._writer else not self._protobuf
-        rows: list[Any] = json_messages(batch) if takes_json else plain_contents(batch)
+        rows: list[Any] = json_messages(batch) if takes_json else contents_with_floats(batch)
         values = rows
         if self._omitted:
             values = [without_members(e, self._omitted) if type(e) is bytes else e for e in rows]

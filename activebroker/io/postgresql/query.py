@@ -60,7 +60,10 @@ class Query:
         stored = {field.name: field.type for field in schema_in(source)} if source else {}
         for name in column_names(self._target.type, self._columns):
             key = sql.quote(dumps(name).decode() + ":")
-            members.append(f"{key} || {self._json(self._columns[name], stored.get(name))}")
+            value = self._json(self._columns[name], stored.get(name))
+            if self._target.closed and name not in self._target.names:
+                value = f"nullif({value}, 'null')"  # a new column matters once it has a value
+            members.append(f"{key} || {value}")
         return f"'{{' || array_to_string(ARRAY[{', '.join(members)}]::text[], ',') || '}}'"
 
     def _json(self, column: Column, stored: pa.DataType | None) -> str:
@@ -73,9 +76,7 @@ class Query:
             return f"CASE WHEN num_nulls({name}) = 1 THEN 'null' ELSE {text} END"
         if not column.is_array:
             return _json(name, base, arrow, stored)
-        while arrow is not None and pa.types.is_list(arrow):
-            arrow = arrow.value_type
-        item = _json("item", base, arrow, getattr(stored, "value_type", None))
+        item = _json("item", base, _innermost(arrow), _innermost(stored))
         if item == _json("item", "", None, None):
             return _json(name, "", None, None)
         # The brackets of any number of dimensions become a template for the items.
@@ -183,6 +184,10 @@ class Query:
         raise Unfaithful
 
 
+def _innermost(arrow: pa.DataType | None) -> pa.DataType | None:
+    return _innermost(arrow.value_type) if isinstance(arrow, pa.ListType) else arrow
+
+
 def _readers(column: Column) -> tuple[str, ...]:
     return () if column.is_array else _READERS.get(column.base, ())
 
@@ -201,7 +206,7 @@ def _json(value: str, base: str, field: pa.DataType | None, stored: pa.DataType 
     elif base == "numeric" and reader == "str":
         value = f"{value}::text"
     elif base == "timestamptz":
-        value = f"({value} AT TIME ZONE 'UTC')"
+        value = f"({value} AT TIME ZONE interval '0')"  # a zone's name is slow to look up
     text = f"to_json({value})::text"
     if (base == "timestamptz" and reader != "naive") or (base, reader) == ("timestamp", "aware"):
         text = f"""CASE WHEN {value} >= '0001-01-01' AND isfinite({value})

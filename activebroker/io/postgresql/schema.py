@@ -55,25 +55,27 @@ def arrow_schemas(database: Database, table: str, columns: list[Column]) -> Sche
         found = dict(zip(searched, database.run(query)[0], strict=True))
     exact, seen = [], []
     for column in columns:
-        dimensions, facts = found.get(column, (None, []))
-        is_json = column.base in (*JSONS, "int2vector", "oidvector") or (dimensions or 1) > 1
+        fewest, most, facts = found.get(column, (0, 0, []))
+        is_json = column.base in (*JSONS, "int2vector", "oidvector") or fewest != most
         if is_json or (not column.built_in and database.run(_IS_STRUCTURED, column.base)):
             types = [pa.json_(), pa.json_()]
         else:
             types = [_item_type(column, facts, as_json) for as_json in (False, True)]
-            types = list(map(pa.list_, types)) if column.is_array else types
+            for _ in range(most or column.is_array):
+                types = list(map(pa.list_, types))
         exact.append((column.name, types[0]))
         seen.append((column.name, types[1]))
     return Schemas(pa.schema(exact), pa.schema(seen))
 
 
 def _search(column: Column) -> str:
-    """An aggregate that gives a column's dimensions, and the results of its `_SEARCHES`."""
+    """An aggregate that gives a column's fewest and most dimensions, and its `_SEARCHES`."""
     name, searches = quoted(column.name), ", ".join(_SEARCHES.get(column.base, ()))
     facts = f"json_build_array({searches.format('u.item' if column.is_array else name)})"
     if column.is_array and searches:
         facts = f"(SELECT {facts} FROM sample s, unnest(s.{name}) u(item))"
-    return f"json_build_array({f'max(array_ndims({name}))' if column.is_array else 1}, {facts})"
+    dimensions = f"array_ndims({name})" if column.is_array else "0"
+    return f"json_build_array(min({dimensions}), max({dimensions}), {facts})"
 
 
 def _item_type(column: Column, facts: list[Any], as_json: bool) -> pa.DataType:

@@ -105,7 +105,20 @@ def records_of(batch: Batch) -> list[Any]:
     target = target_of(batch.type)
     if target.is_json or target.keeps_text or target.keeps_cells:
         return [e if isinstance(e, Exception) else with_digits(e) for e in json_messages(batch)]
-    return each_content(batch, _record_with_nanoseconds if target.has_twins else _record)
+    records = each_content(batch, _record_with_nanoseconds if target.has_twins else _record)
+    for (key, kind), array in zip(
+        fields_of(batch.type).items(), batch.columns.columns[2:], strict=False
+    ):
+        if type(item_of(kind)) is JsonValue:
+            for record, value in zip(records, _documents(array), strict=True):
+                if isinstance(record, dict):
+                    record[key] = value
+    return records
+
+
+def _documents(texts: pa.Array) -> list[Any]:
+    """The values of a Json field, whose text may have more digits than floats."""
+    return [None if text is None else with_digits(text) for text in texts.to_pylist()]
 
 
 def _record_with_nanoseconds(content: Any) -> dict[str, Any]:
@@ -168,7 +181,8 @@ def _text(value: Any, base: str, is_array: bool) -> str:
     if is_array:
         items = list(value) if type(value) in (list, tuple) else plain(value, WITH_FLOATS | {bytes})
         if isinstance(items, list):
-            return "{" + ",".join(_item(item, base) for item in items) + "}"
+            delimiter = ";" if base == "box" else ","
+            return "{" + delimiter.join(_item(item, base) for item in items) + "}"
     elif base == "bytea":
         return _bytea(value)
     if base == "hstore" and isinstance(value, Mapping):
@@ -250,7 +264,7 @@ def _of_array(kind: Kind, array: pa.Array, column: Column) -> pa.Array:
         return array
     if item is Str and base in TEXTS and not _has_nul(array):
         return array
-    return _of_list(kind.decode(array), column)
+    return _of_list(_documents(array) if item is JsonValue else kind.decode(array), column)
 
 
 def _of_list(items: list[Any], column: Column) -> pa.Array:
