@@ -18,6 +18,7 @@ from activebroker.filters.needs import Needs
 from activebroker.filters.shipping.filter_spec import event_type_of
 from activebroker.filters.shipping.projection import Reads
 from activebroker.filters.shipping.validation import check_constructor, check_function
+from activebroker.filters.transforms.booleans import returns_boolean
 from activebroker.filters.transforms.transform import BatchTransform, Extract
 from activebroker.windows.condition import as_part_of, extraction_of, stored
 from predicate_extract import TRUE, Extraction, Predicate
@@ -81,6 +82,21 @@ class MapBatches(BatchTransform):
             if _SETTINGS[name](value)
         }
         self._declare(settings)
+
+    def _with_function(
+        self, function: Any, events: EventType, needs: Needs | None
+    ) -> MapBatches | None:
+        code, args, keywords = _with_arguments(function)
+        if not isinstance(code, type) and returns_boolean(code, self._options["format"]):
+            return None
+        kept: dict[str, Any] = {name: vars(type(self)).get(name) for name in _SETTINGS}
+        kept["output"] = self._output
+        # What the new model declares itself replaces the old value.
+        forms = _SETTINGS | {"output": lambda value: isinstance(value, type)}
+        names = [n for n, fits in forms.items() if fits(kept[n]) and not fits(getattr(code, n, 0))]
+        new = MapBatches(function, **{name: kept[name] for name in names})
+        new._options = self._options | {"args": args, "keywords": keywords}
+        return new
 
     def enqueue(self, event: Event[Any]) -> None:
         raise InvalidFilter("MapBatches takes whole batches: derive a channel of its own from it.")

@@ -43,6 +43,7 @@ class FilterHandle:
             self._partial._adopt(packed.partial, needs_code)
             self._show_fields(packed.partial.extraction)
         self._input = packed.input
+        self._upgrades.begin_with(packed.filter, needs_code)
         if needs_code:
             self._upgrade(packed.filter, fields=packed.envelope.fields)
         elif self._upgrades.found:
@@ -89,9 +90,13 @@ class FilterHandle:
         supplier, the old code handles all events published before this call, and the new code all
         published after it has returned, with one point between them. The predicate changes with it.
 
-        Attributes carry over, and new ones get their initial values. Those that only `__init__`
-        sets, and that have not changed since, are settings, and come from the new code. `migrate`
-        is called with a dict of each instance's attributes, and returns that of the new instance.
+        After `map`, `flat_map` or `map_batches`, a bare function or model keeps that kind and its
+        options. A function that plainly returns a boolean is a condition.
+
+        Attributes carry over, and new ones get their initial values. Those that only `__init__`,
+        `on_start` and their helpers set, and that have not changed since, are settings, and come
+        from the new code. `migrate` is called with a dict of each instance's attributes, and
+        returns that of the new instance.
 
         Returns False, and changes nothing, if the channel has this filter already; or had it, after
         the one with which `derive` has found the channel.

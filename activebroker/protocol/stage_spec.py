@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Literal
 
 import msgspec
 
@@ -12,6 +13,10 @@ from activebroker.filters.event_time.progress import is_progress
 from activebroker.protocol.roles import FilterRole, PartRole, RelayRole, Role
 from activebroker.protocol.specs import Checkpoint, Horizon, is_foreign
 from predicate_extract.algebra.projection import Projection
+
+# What a place shows before it takes a filter over: that it can make an instance, and with "imports"
+# also that it has every module which the code may import.
+Proof = Literal["", "instance", "imports"]
 
 
 class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -61,6 +66,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     seed: Savepoint | None = None  # to continue from, if the spool has none
     unsettled: tuple[str, ...] = ()  # streams with failures that this checkpoint may not cover
     awaited: tuple[str, ...] = ()  # subscribers that have yet to join a restarted fabric
+    proof: Proof = ""
 
     @property
     def known_as(self) -> str:

@@ -35,7 +35,7 @@ class Account:
     def allow(self, job: Job, seconds: float, limits: Needs) -> Allowance:
         """`seconds` is the time for one mark of the job."""
         events = given = 0
-        starts = False
+        starts = isinstance(job.work, LoadStage) and bool(job.work.stage.proof)
         if isinstance(job.work, LoadStage | RestoreStage | ChangeFilter):
             self._begun.clear()
         for item in job.work.items if isinstance(job.work, RunStage) else ():

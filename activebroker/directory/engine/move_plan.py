@@ -181,7 +181,7 @@ def plan_move(
         suppliers=tuple(suppliers) if local else (),
         saves=not recovered,
     )
-    specs = {stage.node: stage_spec(channel, stage, recovers=True) for stage in new}
+    specs = {stage.node: stage_spec(channel, stage, True, proof="imports") for stage in new}
     generation = graph.stream(plan.move)
     for node in spools:
         specs[node] = replace(specs[node], spooled=key_of(channel, generation))

@@ -13,11 +13,15 @@ from activebroker.directory.model.streams import (
 )
 from activebroker.protocol.roles import RelayRole
 from activebroker.protocol.specs import Checkpoint
-from activebroker.protocol.stage_spec import InputSpec, StageSpec
+from activebroker.protocol.stage_spec import InputSpec, Proof, StageSpec
 
 
 def stage_spec(
-    made: Made, stage: Stage, recovers: bool, checkpoint: Checkpoint | None = None
+    made: Made,
+    stage: Stage,
+    recovers: bool,
+    checkpoint: Checkpoint | None = None,
+    proof: Proof = "",
 ) -> StageSpec:
     how = made.owner, recovers, checkpoint
     if isinstance(made, Relay):
@@ -44,6 +48,7 @@ def stage_spec(
         horizon=made.recovery.horizon,
         restored=made.definition.restored,
         durable=made.recovery.durable,
+        proof=proof,
     )
 
 

@@ -12,7 +12,7 @@ for are there. A relay is a filter that forwards everything.
 from __future__ import annotations
 
 import logging
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import reduce
@@ -31,6 +31,7 @@ from activebroker.directory.model.roles import JoinBranch, Log, Partitioned
 from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.hook_horizons import set_horizon
+from activebroker.filters.pickling.imports import has_imports
 from activebroker.protocol.orders import (
     Deploy,
     OpenFlow,
@@ -40,6 +41,7 @@ from activebroker.protocol.orders import (
     Undeploy,
 )
 from activebroker.protocol.specs import Checkpoint, Member, Offsets, Since, later
+from activebroker.protocol.stage_spec import Proof
 
 log = logging.getLogger(__name__)
 RECOUNT_AFTER = 1.0  # seconds
@@ -253,7 +255,10 @@ class Restart:
         if made.recovery.durable and not isinstance(made, Log):
             # Without any it would begin anew, and not take what suppliers publish again.
             made.recovery.start = made.checkpoint or Checkpoint({}, {}, {})
-        for node in places:
+        proven = {made.at, *(node for node, _ in made.places)}
+        attempts = deque[tuple[str, Proof]]((e, "" if e in proven else "imports") for e in places)
+        while attempts:
+            node, proof = attempts.popleft()
             if (member := self._members.get(node)) is None:
                 continue
             probe: Calls = [(node, ReportNode(counters=False))]
@@ -264,14 +269,20 @@ class Restart:
                 )
                 continue
             stage = graph.place(made, node, engine)
+            spec = stage_spec(made, stage, True, made.checkpoint, proof)
             try:
-                spec = stage_spec(made, stage, True, made.checkpoint)
                 yield [(node, Deploy(spec, _begins_with_output(made)))]
             except ActiveBrokerError as error:
                 log.warning("channel %r cannot restart at %r: %s", made.name, node, error)
                 if node in self._members:
                     refusals.errors[member] = error
                     yield from self._take_back(made, stage)
+                    code = spec.envelope
+                    imports = code is not None and has_imports(code.body)
+                    if proof and isinstance(error, DeadlineExceeded):
+                        attempts.appendleft((node, ""))  # a large model takes longer than an order
+                    elif proof == "imports" and imports:
+                        attempts.append((node, "instance"))  # its last place may have lacked it too
                     continue
             return stage
         return None

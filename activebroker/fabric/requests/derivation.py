@@ -16,6 +16,7 @@ from activebroker.filters.shipping.analysis import analyse_next
 from activebroker.filters.shipping.join_branches import Branches, pack_join
 from activebroker.filters.shipping.lineage import Fields
 from activebroker.filters.shipping.projection import as_sent
+from activebroker.filters.shipping.unsaved_state import warn_of_unsaved_state
 from activebroker.filters.tables.table import join_tables
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import Partitioning
@@ -96,6 +97,7 @@ def request_channel(
         membership.register(each.output)  # so that events come as instances of this class
         if each.envelope.tables:
             join_tables(each.filter, membership)
+    warn_of_unsaved_state(packed.filter, packed.envelope)
     return membership.at_place(
         at,
         lambda place: membership.derive_channel(

@@ -15,6 +15,8 @@ from activebroker.events import EventType
 from activebroker.fabric.requests.input_versions import input_of, reads_more
 from activebroker.fabric.session.membership import Membership
 from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.shipping.bare_functions import in_place_of, is_bare, like_running
+from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.lineage import Fields, Version
 from activebroker.filters.shipping.next_version import (
     Migrate,
@@ -25,6 +27,7 @@ from activebroker.filters.shipping.next_version import (
     version_of,
     without_migration,
 )
+from activebroker.filters.shipping.unsaved_state import warn_of_unsaved_state
 from activebroker.filters.tables.table import join_tables
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import FilterInfo
@@ -43,6 +46,11 @@ class Upgrades:
         self._membership = membership
         self._name = name
         self._later = later or ()
+        self._preceding: object = None  # the filter before the first of `_later`
+
+    def begin_with(self, filter: object, needs_code: bool) -> None:
+        """`derive` has found the channel with this filter, which it may have to deploy again."""
+        self._preceding = filter if self._later or needs_code else None
 
     def upgrade(
         self,
@@ -78,6 +86,8 @@ class Upgrades:
         several = isinstance(filter, Mapping)
         info = (membership.outline_filter if several else membership.describe_filter)(self._name)
         running = info.envelope
+        if is_bare(filter):
+            filter = self._completed(filter, info)
         new = self._successor(info, filter, migrate, input, fields)
         envelope = new.envelope
         membership.register(new.output)
@@ -89,8 +99,9 @@ class Upgrades:
             strict=True,
         )
         grows = any(reads_more(*each) for each in readers)
+        grows |= envelope.lineage.modules != running.lineage.modules  # it was stored without them
         if has_code_of(running, envelope, key):
-            self._later = ()
+            self._later, self._preceding = (), None
             if running.python == envelope.python and not info.dormant and not grows:
                 return None, False
             envelope = without_migration(envelope, key)  # its state is of this version already
@@ -100,6 +111,7 @@ class Upgrades:
                 "upgrade on fabric.channel(%r).",
                 *(self._name, envelope.name, running.name, self._name),
             )
+            self._preceding = filter
             return None, False
         if new.conflict:
             error = (
@@ -113,8 +125,18 @@ class Upgrades:
         membership.change_filter(
             Reconfigure(self._name, envelope, membership.node, timeout, True, after, between), info
         )
-        self._later = ()
+        self._later, self._preceding = (), None
+        warn_of_unsaved_state(filter, envelope)
         return new, True
+
+    def _completed(self, function: object, info: FilterInfo) -> object:
+        """A bare function, with the kind and the options of the filter that it follows."""
+        if function is self._preceding or info.envelope.several:
+            return function
+        events = self._membership.type_of(info.parents[0])
+        if self._preceding is not None:
+            return in_place_of(FilterSpec.of(self._preceding), function, events)
+        return like_running(info.envelope, function, events, self._membership.signing_key)
 
     def _successor(
         self,

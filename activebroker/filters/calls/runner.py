@@ -75,6 +75,12 @@ class AsyncRunner(FilterRunner):
     def _client(self) -> Client:
         return WATCH.get().hook("on_start", Client, self._loop, self._payload.make())
 
+    def warm_up(self) -> None:
+        super().warm_up()
+        spec = self._payload.spec
+        if spec is not None and isinstance(spec.written, type) and spec.written is not spec.cls:
+            _ = self._client  # which makes the instance of this class
+
     # --- jobs ---------------------------------------------------------------------------------
 
     def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:

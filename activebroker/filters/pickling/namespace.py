@@ -18,12 +18,13 @@ from numbers import Number
 from opcode import opmap
 from re import Pattern
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneType
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from cloudpickle import cloudpickle as internals
 
 from activebroker.core.errors import PayloadRefused
 from activebroker.filters.pickling.decorators import Cached
+from activebroker.filters.pickling.modules import Modules
 
 FILTER = "<filter>"  # the name of the filter's own class, which an upgrade may change
 Definition = type | FunctionType
@@ -44,7 +45,7 @@ class Reference(NamedTuple):
 
 class Namespace:
     """What one envelope has `defined`, and the classes that it `imported`; `cls` is the filter's.
-    Names that it lacks are looked up in the `former` code, if there is some."""
+    Names that it lacks are looked up in its shipped `modules`, and in the `former` code."""
 
     def __init__(
         self,
@@ -52,16 +53,22 @@ class Namespace:
         imported: Iterable[type] = (),
         cls: type | None = None,
         former: Namespace | None = None,
+        modules: Modules | None = None,
     ) -> None:
+        self.modules = modules
         self._defined, self._imported = dict.fromkeys(defined), tuple(imported)
         self._cls = cls
         self._former = former
         # The function that is the filter, and the digest of its pickle before it first ran.
         self.function: tuple[object, bytes] | None = None
 
+    @property
+    def defined(self) -> Iterable[Definition]:
+        return self._defined
+
     def after(self, former: Namespace) -> Namespace:
         """This namespace, for reading a state that other code has written."""
-        both = Namespace(self._defined, self._imported, self._cls, former)
+        both = Namespace(self._defined, self._imported, self._cls, former, self.modules)
         both.function = self.function
         return both
 
@@ -80,7 +87,8 @@ class Namespace:
         found = self._by_name.get(value.__name__, ())
         same = [each for each in found if _reference(each)[:2] == reference[:2]]
         if len(same) != 1 or same[0] not in self._defined:
-            return None
+            home = self.modules and self.modules.home_of(value)
+            return reference._replace(module=home) if home else None
         # A process may have the original of a definition, and copies from other envelopes.
         if isinstance(value, FunctionType):
             is_it = getattr(same[0], "__code__", None) == value.__code__
@@ -106,6 +114,8 @@ class Namespace:
         ]
         qualified = [each for each in found if each.__qualname__ == wanted.qualname]
         exact = [each for each in qualified if each.__module__ == wanted.module]
+        if not exact and self.modules and (late := self.modules.find(*wanted[:2])) is not None:
+            return cast(Definition, late)
         if len(best := exact or qualified or found) == 1:
             return best[0]
         return None if self._former is None else self._former.find(wanted)

@@ -2,6 +2,7 @@
 
 *The user's own modules travel.* A broker has the installed packages, but not the script, module or
 notebook in which a filter and its helpers were written (`origins`); these are pickled by value.
+Those that a function imports when it runs are shipped as source: see `imports` and `modules`.
 
 *A class that is here already stays as it is.* cloudpickle recognises a class that it has shipped
 before, but writes the shipped attributes over it. In the process that defined the class that would
@@ -23,7 +24,7 @@ import pickle
 import pkgutil
 import sys
 import threading
-from collections.abc import Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable
 from contextlib import ExitStack
 from enum import Enum
 from functools import reduce
@@ -40,12 +41,21 @@ from activebroker.core import annotated
 from activebroker.filters.pickling.decorators import REDUCERS, Cached, reduce_function
 from activebroker.filters.pickling.enums import mended_enum
 from activebroker.filters.pickling.event_classes import mended, reduce_meta
+from activebroker.filters.pickling.imports import (
+    Code,
+    Imports,
+    has_imports,
+    imports_after,
+    imports_of,
+)
+from activebroker.filters.pickling.modules import Modules, finder_of
 from activebroker.filters.pickling.origins import is_users_own
 from activebroker.filters.pickling.stable_names import by_former_path, is_ours, resolve, stable_name
 from predicate_extract.shapes import shape_of
 
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
 _NAMED = (type, FunctionType, Cached, TypeVar)  # what may be pickled as a name in a module
+_HOOKS = {"enqueue", "key", "snapshot", "restore", "<lambda>"}  # which no user's code need name
 LOOKED_AT = (*_NAMED, ModuleType)
 # Every pickle of code names a dozen of these, and they never travel.
 _OF_CLOUDPICKLE = frozenset(
@@ -62,6 +72,34 @@ _unfinished: set[str] = set()
 def dumps(value: Any) -> bytes:
     """Pickle a value for another process. Raises whatever pickling raises."""
     return pickled_by(Pickler, value)
+
+
+def dump_code(value: Any, entries: Collection[object] = (), known: Imports | None = None) -> bytes:
+    """As `dumps`, with what its functions import. No event is handled without the `entries`.
+    A value that was shipped before keeps the `known` modules."""
+    data, used = _pickled(Pickler, value)
+    functions = {id(e.__code__): e for e in used.shipped if isinstance(e, FunctionType)}
+    units = []
+    for function in filter(_is_own, functions.values()):
+        code, package = function.__code__, function.__globals__.get("__package__")
+        is_entry = any(function is each for each in entries)
+        is_method = "." in code.co_qualname.rpartition("<locals>.")[2]
+        is_named = is_method and not is_entry and code.co_name not in _HOOKS
+        find = finder_of(function) if known is None else known.sources.get
+        units.append(Code(code, package, find, is_entry, is_named))
+    return imports_of(units).after(data)
+
+
+def shipped_in(value: Any) -> list[Any]:
+    """The user's classes and functions that a value's pickle has by value."""
+    shipped = _pickled(_Finder, value)[1].shipped
+    return [each for each in shipped if isinstance(each, type) or _is_own(each)]
+
+
+def _is_own(function: FunctionType) -> bool:
+    """False for a closure that a library has made."""
+    name = function.__globals__.get("__name__", "")
+    return name == "__main__" or name not in sys.modules or _travels(name)
 
 
 def pickled_by(pickler: type[Pickler], value: Any, head: bytes = b"") -> bytes:
@@ -97,20 +135,29 @@ def _pickled(
     return file.getvalue(), used
 
 
-def loads(data: bytes, copied: type | None = None, start: int = 0) -> Any:
+def loads(
+    data: bytes, copied: type | None = None, start: int = 0, modules: Modules | None = None
+) -> Any:
     """Unpickle what `dumps` made; subclasses of `copied` are recreated, except those that a module
     of this process has defined. This runs code: verify first where it came from."""
-    return load_code(data, copied, start)[0]
+    return load_code(data, copied, start, modules or modules_in(data))[0]
+
+
+def modules_in(data: bytes) -> Modules | None:
+    """What the functions in a result of `dump_code` import. Raises PayloadRefused."""
+    return Modules(imports_after(data)) if has_imports(data) else None
 
 
 def load_code(
-    data: bytes, copied: type | None = None, start: int = 0
+    data: bytes, copied: type | None = None, start: int = 0, modules: Modules | None = None
 ) -> tuple[Any, list[Any], list[type]]:
     """As `loads`; also the classes and functions that came by value, and the classes that were
-    imported."""
+    imported. The functions import from `modules`."""
     file = io.BytesIO(data)
     file.seek(start)
-    unpickler = _Unpickler(file, copied)
+    unpickler = _Unpickler(file, copied, modules)
+    if modules is not None and not modules.defined:
+        modules.defined = unpickler.defined
     try:
         return unpickler.load(), unpickler.defined, unpickler.imported
     finally:
@@ -135,6 +182,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         super().__init__(file, protocol=5)
         self._afterwards = afterwards
         self._met: set[str] = set()
+        self.shipped: list[Any] = []  # the classes and functions that it has pickled by value
 
     def let_travel(self, module: ModuleType) -> None:
         """Pickle a module by value this once. What the user has registered stays registered."""
@@ -172,6 +220,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if reduced is not None:
             return reduced
         reduced = super().reducer_override(value)
+        if isinstance(value, type | FunctionType) and isinstance(reduced, tuple):
+            self.shipped.append(value)
         if isinstance(value, FunctionType) and isinstance(reduced, tuple):
             # For code with `ab` and `self.events`, cloudpickle would import `activebroker.events`.
             modules = reduced[2][1]["_cloudpickle_submodules"]
@@ -224,9 +274,12 @@ P = TypeVar("P", bound=Pickler)
 class Finding:
     """How an unpickler finds and makes classes."""
 
-    def __init__(self, file: io.BytesIO, copied: type | None) -> None:
+    def __init__(
+        self, file: io.BytesIO, copied: type | None, modules: Modules | None = None
+    ) -> None:
         super().__init__(file)  # type: ignore[call-arg]
         self._copied = copied
+        self._modules = modules if modules is not None and modules.imports.sources else None
         self._here_already: set[type] = set()
         self.defined: list[Any] = []
         self.imported: list[type] = []
@@ -240,6 +293,8 @@ class Finding:
                     return self._set_state
                 case "_make_function":
                     return self._make_function
+                case "_function_setstate" if self._modules is not None:
+                    return self._set_function_state
         if (module, name) == ("pkgutil", "resolve_name"):
             return self.resolve
         if is_ours(module) and (ours := by_former_path(module, name)) is not None:
@@ -252,14 +307,28 @@ class Finding:
     def resolve(self, name: str) -> Any:
         return resolve(name)
 
-    def _make_function(self, *arguments: Any) -> Any:
-        self.defined.append(made := internals._make_function(*arguments))
+    def _make_function(self, code: CodeType, names: dict[str, Any], *rest: Any) -> Any:
+        if self._modules is None:
+            made = internals._make_function(code, names, *rest)
+        else:
+            names["__builtins__"] = self._modules.builtins
+            made = FunctionType(code, names, *rest)
+        self.defined.append(made)
         return made
+
+    def _set_function_state(self, function: FunctionType, state: Any) -> None:
+        internals._function_setstate(function, state)  # which resets those of inner functions
+        function.__globals__["__builtins__"] = function.__builtins__
 
     def _make(self, make: Any) -> Any:
         def made_or_known(*arguments: Any) -> Any:
             # Both makers have the tracker id as the last argument but one.
             known = internals._DYNAMIC_CLASS_TRACKER_BY_ID.get(arguments[-2])
+            if self._modules and arguments[-2] and (known is None or known in _shipped):
+                # The same class with other modules is another class: its methods import these.
+                id = f"{arguments[-2].partition('+')[0]}+{self._modules.imports.digest}"
+                arguments = *arguments[:-2], id, arguments[-1]
+                known = internals._DYNAMIC_CLASS_TRACKER_BY_ID.get(id)
             if known is None:
                 if arguments[-2] is not None:
                     _unfinished.add(arguments[-2])

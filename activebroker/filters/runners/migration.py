@@ -1,15 +1,17 @@
 """Carries the attributes of a filter's instances over to its next version.
 
 The new instances get copies, so that the old ones can continue if anything fails. An attribute that
-only `__init__` sets, and that is still as it was set, is a *setting*: part of the code, not of the
-state.
+only `__init__`, `on_start` and their helpers set, and that is still as it was set, is a *setting*:
+part of the code, not of the state.
 """
 
 from __future__ import annotations
 
 import inspect
+import logging
 from collections import deque
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -25,8 +27,10 @@ from activebroker.filters.shipping.lineage import Attributes, Lineage
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.format import dumps, loads
+from activebroker.filters.state.setup import Setup, setup_of
 from activebroker.filters.statedict import StateDict
 
+log = logging.getLogger(__name__)
 State = dict[str, Any]
 _CONTAINERS = (dict, list, set, frozenset, tuple, deque, StateDict)
 
@@ -39,6 +43,7 @@ class Migration:
         self, old: Payload, before: Envelope, new: Payload, after: Envelope, blind: bool = False
     ) -> None:
         self._blind = blind
+        self._reported: set[str] = set()
         self._old, self._before, self._new, self._after = old, before, new, after
         packed = after.lineage.migration
         self._migrate = pickler.loads(packed) if packed and not new.stateless else None
@@ -79,6 +84,8 @@ class Migration:
         copies = self._copies(shown, type(old).snapshot is not FIFOFilter.snapshot)
         if self._migrate is not None:
             copies = list(map(self._migrated, copies, settings))
+        else:
+            self._report_overridden(copies, fresh, state_of(new))
         # An attribute would hide a method of its name.
         names = {name for each in copies for name in each} - vars(new).keys()
         hidden = [name for name in names if _is_code(inspect.getattr_static(new, name, None))]
@@ -122,13 +129,47 @@ class Migration:
         return self._before.lineage.attributes
 
     def _settings(self, state: State, fresh: State, known: Attributes) -> set[str]:
-        return {
+        settings = {
             name
             for name in state
-            if name not in known.assigned
+            if name not in known.assigned or name in self._setup.constructed
             if (self._blind and name not in known.varying)
             or (name in fresh and is_equal(state[name], fresh[name]))
         }
+        started = state.keys() & self._started.keys()
+        return settings | {name for name in started if is_equal(state[name], self._started[name])}
+
+    @cached_property
+    def _setup(self) -> Setup:
+        """What the old code sets up, and the new code too: it may rely on the rest."""
+        old, new = setup_of(self._old.cls), setup_of(self._new.cls)
+        again = new.constructed | new.untouched
+        return old._replace(constructed=old.constructed & again, started=old.started & again)
+
+    @cached_property
+    def _started(self) -> State:
+        """The settings that the old `on_start` makes, unless it has other effects to repeat."""
+        if self._setup.started and self._setup.is_repeatable:
+            with suppress(Exception):  # it needs its stream; then these attributes are state
+                (instance := self._old.make()).on_start()
+                return {name: vars(instance)[name] for name in self._setup.started}
+        return {}
+
+    def _report_overridden(self, states: list[State], old: State, new: State) -> None:
+        """Warn where what may be a setting is carried over, in place of the new code's value."""
+        setup = self._setup
+        for state in states[:1]:
+            reloaded = {n for n in setup.reloaded if n in old and is_equal(state.get(n), old[n])}
+            for name in sorted(((setup.untouched | reloaded) & state.keys()) - self._reported):
+                if name in new and is_equal(state[name], new[name]):
+                    continue
+                if name in new or name in setup.started:
+                    self._reported.add(name)
+                    log.warning(
+                        "%s.%s keeps its value from before the upgrade, whatever the new code "
+                        "sets up. If it is a setting, upgrade with a migrate that deletes it.",
+                        *(self._after.name, name),
+                    )
 
     def _migrated(self, state: State, settings: set[str]) -> State:
         assert self._migrate is not None

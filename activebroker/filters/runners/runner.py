@@ -135,6 +135,14 @@ class FilterRunner:
                 watch.rest()
         return result
 
+    def warm_up(self) -> None:
+        """Run the filter's constructor before any event. Raises whatever that raises."""
+        if issubclass(self._payload.cls, BatchTransform):
+            self._mapper = self._mapper or mapper_of(self._payload, self._channel)
+            self._mapper.load()
+        else:
+            self._payload.make()
+
     def _map_batches(self, items: Sequence[Batch | str]) -> list[RunResult]:
         self._mapper = self._mapper or mapper_of(self._payload, self._channel)
         batches = [item for item in items if not isinstance(item, str)]
@@ -383,8 +391,7 @@ class FilterRunner:
             return
         if issubclass(self._payload.cls, BatchTransform):
             if old._mapper or old._instances:  # so a model that cannot load replaces none
-                self._mapper = mapper_of(self._payload, self._channel)
-                WATCH.get().hook("on_start", self._mapper.load)
+                WATCH.get().hook("on_start", self.warm_up)
             return
         for name, state in zip(old._instances, migration.carried(old._states()), strict=True):
             self._instances[name] = instance = self._payload.make()

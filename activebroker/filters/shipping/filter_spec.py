@@ -25,6 +25,7 @@ from activebroker.filters.event_time.operator import Inputs, Operator
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.definitions import classes_of, meant
+from activebroker.filters.pickling.imports import Imports, imports_after
 from activebroker.filters.shipping.lineage import Chosen, Fields, Lineage
 from activebroker.filters.shipping.partitioning import scheme_of
 from activebroker.filters.shipping.runner_settings import Filter, setting_names, variant
@@ -57,6 +58,7 @@ class FilterSpec:
     original: Filter | None = None  # if `cls` and `instance` are a variant with `settings`
     given_options: Mapping[str, Any] = field(default_factory=dict)  # of `Async`
     fields: Chosen = None
+    imports: Imports | None = None  # of its envelope: the modules' files may have changed since
     # An operator makes a class for its results: once, so that it is the one that is shipped.
     _outputs: dict[Any, EventType] = field(default_factory=dict, compare=False, repr=False)
 
@@ -65,6 +67,7 @@ class FilterSpec:
         spec = replace(
             self, lineage=envelope.lineage, identity=envelope.identity, fields=envelope.fields
         )
+        spec = replace(spec, imports=imports_after(envelope.body))
         if envelope.calls is None:
             return spec
         promises = {"deterministic": not envelope.commits, "needs": envelope.needs}

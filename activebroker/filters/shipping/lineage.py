@@ -25,9 +25,10 @@ class Version(Struct, frozen=True, omit_defaults=True):
     text: str
     former: str = ""  # see `Lineage`
     fields: Chosen = None
+    modules: str = ""  # see `Lineage`; a stored filter may lack it
 
     def is_same(self, other: Version) -> bool:
-        if self.fields != other.fields:
+        if self.fields != other.fields or len({self.modules, other.modules} - {""}) > 1:
             return False
         if self.python == other.python:
             return bool({self.identity, self.former} & {other.identity, other.former} - {""})
@@ -62,6 +63,7 @@ class Lineage(Struct, frozen=True, omit_defaults=True):
     # A window's aggregates in the order of their fields, each with the upgrade that added it, or 0.
     parts: tuple[tuple[str, int], ...] = ()
     former: str = ""  # its `former_identity`, if that differs from its identity
+    modules: str = ""  # a digest of the modules that are shipped as source
 
     @property
     def carries(self) -> bool:

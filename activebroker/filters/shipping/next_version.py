@@ -23,7 +23,7 @@ from activebroker.filters.event_time.alignment import Alignment
 from activebroker.filters.event_time.operator import Inputs
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.identity import identity
-from activebroker.filters.pickling.pickler import dumps, functions_in
+from activebroker.filters.pickling.pickler import dump_code, functions_in
 from activebroker.filters.shipping.analysis import analyse
 from activebroker.filters.shipping.each import Each, pack_each
 from activebroker.filters.shipping.filter_spec import FilterSpec
@@ -57,7 +57,12 @@ class Successor:
 def version_of(envelope: Envelope) -> Version:
     lineage = envelope.lineage
     return Version(
-        envelope.identity, envelope.python, lineage.text, lineage.former, envelope.fields
+        envelope.identity,
+        envelope.python,
+        lineage.text,
+        lineage.former,
+        envelope.fields,
+        lineage.modules,
     )
 
 
@@ -74,6 +79,8 @@ def has_code_of(running: Envelope, new: Envelope, key: bytes) -> bool:
         return False
     if running.identity:
         return version_of(running).is_same(version_of(new))
+    if running.lineage.modules != new.lineage.modules:
+        return False
     try:  # that of a channel without a name is only worked out when it is needed
         return identity(spec_of(running, key).code[:3]) == new.identity
     except PayloadRefused:
@@ -259,7 +266,7 @@ def _packed(migrate: Migrate) -> bytes:
     except ValueError:
         pass  # it has no signature
     try:
-        return dumps(migrate)
+        return dump_code(migrate)
     except Exception as error:
         raise FilterNotPicklable(f"The function for migrate cannot be shipped: {error}.") from error
 

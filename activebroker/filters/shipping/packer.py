@@ -12,13 +12,14 @@ import msgspec
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     FilterNotPicklable,
+    InvalidFilter,
 )
 from activebroker.events import (
     ANY,
     EventType,
     describe,
 )
-from activebroker.filters.call_options import Calls, is_per_place
+from activebroker.filters.call_options import Calls, is_per_place, routine_of
 from activebroker.filters.declarations import (
     UNSET,
     declared,
@@ -37,7 +38,8 @@ from activebroker.filters.pickling.identity import (
     identity,
     text_digest,
 )
-from activebroker.filters.pickling.pickler import dumps
+from activebroker.filters.pickling.imports import imports_after
+from activebroker.filters.pickling.pickler import dump_code
 from activebroker.filters.shared import shared_objects
 from activebroker.filters.shipping.event_time import alignment_of, tracking_of
 from activebroker.filters.shipping.expressions import expressions_of
@@ -104,13 +106,18 @@ def pack(
         special = [cls for each in inputs for cls in subtypes(spec.classes, each)]
         classes = {name: each.cls for name, each in (parents or {}).items()}
         with pickled_tables() as tables:
-            body = dumps((*spec.code, input_type.cls, output.cls, special, classes))
+            shipped = *spec.code, input_type.cls, output.cls, special, classes
+            body = dump_code(shipped, _entries(spec.written), spec.imports)
         digest, text, former = spec.identity, spec.lineage.text, spec.lineage.former
         if named and not digest:
             cls, args, instance, _ = spec.code
             given = args, compared_attributes(instance)
             digest, text = identity(spec.code[:3]), text_digest(cls, *given)
             former = former_identity(spec.code[:3])
+    except SyntaxError as error:
+        raise InvalidFilter(
+            f"Filter {spec.name} imports a module with an error: {error}"
+        ) from error
     except Exception as error:
         raise FilterNotPicklable(
             f"Filter {spec.name} cannot be shipped: {error}. Create such objects in on_start, "
@@ -173,6 +180,7 @@ def pack(
         lineage=msgspec.structs.replace(
             spec.lineage,
             text=text,
+            modules=imports_after(body).digest,
             former="" if former == digest else former,
             attributes=spec.lineage.attributes.then(extraction),
         ),
@@ -187,3 +195,11 @@ def pack(
     check_partitioned(spec.cls, spec.operator, unsigned)
     # Its stages exchange parcels, so none of them can do without its code.
     return signed(unsigned, key, exact=False, in_step=False, outputs=None)
+
+
+def _entries(written: object) -> list[object]:
+    """The functions of a filter that run before or for every event."""
+    if isinstance(written, type):
+        first = "enqueue" if hasattr(written, "enqueue") else "__call__"
+        return [getattr(written, name, None) for name in (first, "__init__", "on_start")]
+    return [getattr(routine := routine_of(written), "__func__", routine)]

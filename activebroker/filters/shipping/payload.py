@@ -27,8 +27,9 @@ from activebroker.events import (
 )
 from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.pickling.definitions import is_live
+from activebroker.filters.pickling.modules import Modules
 from activebroker.filters.pickling.namespace import Namespace
-from activebroker.filters.pickling.pickler import load_code
+from activebroker.filters.pickling.pickler import load_code, modules_in
 from activebroker.filters.shipping.filter_spec import FilterSpec, event_type_of
 from activebroker.filters.shipping.portable import load_portable
 from activebroker.filters.shipping.signed_envelope import PYTHON_VERSION, Envelope, signer, verify
@@ -151,10 +152,15 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
             cause="other-python",
             python=_dotted(envelope.python),
         )
-    return _payload(envelope, lambda: load_code(envelope.body, FIFOFilter))
+    modules = modules_in(envelope.body)
+    return _payload(envelope, lambda: load_code(envelope.body, FIFOFilter, 0, modules), modules)
 
 
-def _payload(envelope: Envelope, read: Callable[[], tuple[Any, list[Any], list[type]]]) -> Payload:
+def _payload(
+    envelope: Envelope,
+    read: Callable[[], tuple[Any, list[Any], list[type]]],
+    modules: Modules | None = None,
+) -> Payload:
     try:
         shipped, defined, imported = read()
         cls, args, instance, values, input_cls, output_cls, special, parents = shipped
@@ -184,8 +190,10 @@ def _payload(envelope: Envelope, read: Callable[[], tuple[Any, list[Any], list[t
         cls=spec.cls,
         spec=spec,
         parents={name: event_type_of(each) for name, each in parents.items()},
-        namespace=Namespace(defined, imported, cls),
+        namespace=Namespace(defined, imported, cls, modules=modules),
     )
+    if modules is not None:
+        modules.live = payload.live and not envelope.several and spec.operator is None
     if isinstance(spec.written, FunctionType):
         note_function(payload.namespace, spec.written)
     for each in (

@@ -36,7 +36,8 @@ from activebroker.filters.shipping.outputs import PackedOutput
 from activebroker.filters.tables.reference import TableRef, TableSpec
 from predicate_extract.algebra.projection import Projection
 
-PAYLOAD_VERSION = 9  # has projections
+PAYLOAD_VERSION = 10  # has shipped modules
+_WITH_PROJECTIONS = 9
 OLDEST_VERSION = 8  # that is read: the first one that data directories have
 PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 _OF_MEMBER = b"activebroker member\0"  # begins a member's signing key; then its name and a NUL
@@ -137,6 +138,9 @@ def signed(envelope: Envelope, key: bytes, **changes: Any) -> Envelope:
     if changed.version == OLDEST_VERSION and (
         is_new or changed.fields or changed.transform or changed.projection is not None
     ):
+        changed = msgspec.structs.replace(changed, version=_WITH_PROJECTIONS)
+    has_modules = changed.lineage.modules or any(each.modules for each in changed.lineage.earlier)
+    if has_modules and OLDEST_VERSION <= changed.version < PAYLOAD_VERSION:
         changed = msgspec.structs.replace(changed, version=PAYLOAD_VERSION)
     return msgspec.structs.replace(changed, signature=_sign(changed, key))
 

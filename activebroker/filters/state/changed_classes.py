@@ -12,7 +12,13 @@ import io
 import pickle
 from typing import Any
 
-from activebroker.filters.pickling.namespace import Reference, fields_of, has_own_state, resolved
+from activebroker.filters.pickling.namespace import (
+    Reference,
+    current,
+    fields_of,
+    has_own_state,
+    resolved,
+)
 from activebroker.filters.pickling.pickler import Finding
 from activebroker.filters.pickling.stable_names import resolve
 
@@ -28,7 +34,7 @@ class _Unpickler(Finding, pickle._Unpickler):
     stack: list[Any]
 
     def __init__(self, file: io.BytesIO, copied: type | None) -> None:
-        super().__init__(file, copied)
+        super().__init__(file, copied, current().modules)
         self._former: dict[type, list[str]] = {}  # the fields of classes that have others now
 
     def resolve(self, name: str) -> Any:

@@ -19,7 +19,7 @@ import sys
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any
 
 import msgspec
@@ -63,7 +63,7 @@ def loads(state: bytes) -> Any:
     _check(state)
     try:
         with suppress(Reshaped):
-            return pickler.loads(state, start=_HEAD)
+            return pickler.loads(state, start=_HEAD, modules=current().modules)
         return changed_classes.loads(state, _HEAD)
     except (ImportError, AttributeError) as error:  # a package is missing, or a member of an enum
         raise PayloadRefused(
@@ -149,6 +149,9 @@ class _Pickler(pickler.Pickler):
                 return named, tuple(reference)
             if isinstance(value, type) and (description := description_of(value)) is not None:
                 return described_class, description
+        elif isinstance(value, ModuleType):
+            if (modules := self._namespace.modules) and (home := modules.home_of(value)):
+                return named, (home, "", None)
         elif isinstance(value, Enum) and type(value).__members__.get(value._name_) is value:
             # Some Python versions pickle the value, which `auto` changes when a member is added.
             return getattr, (type(value), value._name_)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from copy import copy
 from functools import lru_cache
 from types import GeneratorType
 from typing import Any, ClassVar, Literal
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.events import Event, EventType
+from activebroker.events import Event, EventType, Json
 from activebroker.events.columns.libraries import model_of
 from activebroker.filters.call_options import is_async
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
+from activebroker.filters.transforms.booleans import returns_boolean
 from activebroker.filters.transforms.output_type import (
     Path,
     class_at,
@@ -59,6 +61,31 @@ class Map(Transform):
             "needs": needs,
         }
         self._declare({name: v for name, v in given.items() if v != usual.get(name)})
+
+    def _with_function(self, function: Any, events: EventType, needs: Needs | None) -> Map | None:
+        if returns_boolean(function) and not returns_boolean(self.function):
+            return None
+        names = "stateless", "deterministic", "on_error", "needs"
+        options = {name: value for name, value in vars(type(self)).items() if name in names}
+        if not is_async(function) and needs != Needs():
+            options.setdefault("needs", needs)
+        kind = FlatMap if self._many else Map
+        with suppress(InvalidFilter):  # it needs the old `output`
+            if self._yields_to(new := kind(function, **options), events):
+                return new
+        new = kind(function, output=object, **options)
+        new._output = self._output_for(events)
+        return new
+
+    def _yields_to(self, new: Map, events: EventType) -> bool:
+        """Whether the type that was inferred for the next function replaces this map's."""
+        before, after = (each._output_for(events) or events.cls for each in (self, new))
+        is_version = before.__name__ == after.__name__
+        if is_version and new._output not in (None, object):
+            return True
+        was_inferred = self._output is None or bool(self._part)
+        was_inferred = was_inferred or output_of(self.function, self._many) is self._output
+        return was_inferred and (is_version or after is not Json)  # `Json` is also the default
 
     def _output_for(self, events: EventType) -> type | None:
         return class_at(events, self._part) if self._part else self._output

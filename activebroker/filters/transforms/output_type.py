@@ -188,7 +188,7 @@ class _Results:
     def __init__(self, function: FunctionType, node: Any) -> None:
         self._function, self._code = function, function.__code__
         body = node.body if isinstance(node.body, list) else [ast.Return(node.body)]
-        self._nodes = list(_own_nodes(body))
+        self._nodes = list(own_nodes(body))
         self._locals: dict[str, list[Any]] = {}
 
     def kinds(self, many: bool) -> Iterator[Any]:
@@ -258,9 +258,9 @@ class _Results:
         return None
 
 
-def _own_nodes(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+def own_nodes(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
     """Without those of inner functions."""
     for node in nodes:
         if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
             yield node
-            yield from _own_nodes(ast.iter_child_nodes(node))
+            yield from own_nodes(ast.iter_child_nodes(node))

@@ -10,6 +10,7 @@ from activebroker.events import Batch, EventType
 from activebroker.filters.attributes import state_of
 from activebroker.filters.batch_limits import BatchLimits
 from activebroker.filters.filter import FIFOFilter
+from activebroker.filters.needs import Needs
 from activebroker.filters.state.format import dumps, is_as_shipped
 from predicate_extract import Extraction
 
@@ -44,6 +45,13 @@ class Transform(FIFOFilter[Any]):
         if settings:
             members = {"__module__": "__main__", **settings}  # so that it is shipped by value
             self.__class__ = type(f"{type(self).__name__}WithSettings", (type(self),), members)
+
+    def _with_function(
+        self, function: Any, events: EventType, needs: Needs | None
+    ) -> Transform | None:
+        """A transform with the same options and another function; None if that is a condition.
+        `needs` are those that were given to `Async`."""
+        raise NotImplementedError
 
     def _output_for(self, events: EventType) -> type | None:
         """`_output`, where that depends on the type of the input."""

@@ -30,10 +30,13 @@ from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.pickling.definitions import is_live
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext
+from activebroker.filters.runners.runner import SHARED
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.each import Each, only_selects
 from activebroker.filters.shipping.event_time import tracking_of
+from activebroker.filters.state.blocks import WRITING, set_to
 from activebroker.filters.state.format import dumps, loads, untagged
+from activebroker.filters.state.variables import Globals
 from activebroker.filters.tables.binding import timed
 from activebroker.matching import profile
 from activebroker.matching.each.output import Row, in_order, rows_of
@@ -50,6 +53,8 @@ from activebroker.matching.operands import has_documents
 from activebroker.matching.runs import Bools, Ints
 from activebroker.matching.set_index import parsed_once
 from predicate_extract import TRUE, Predicate, PredicateFormatError
+
+GLOBALS = -1  # in a stream's state, in place of a rule's number
 
 
 class Selection(NamedTuple):
@@ -95,6 +100,13 @@ class EachRunner(FilterRunner):
         self._makers = list(makers.values())
         self.keyed = {n: rule for n, rule in makers.items() if isinstance(rule, KeyedRule)}
         self.only = ""  # the rule whose dead letters are being replayed: the others have had them
+        self._globals = Globals(payload.namespace.defined)
+        self._latest = SHARED  # the stream with which the globals are saved, and so moved
+
+    def warm_up(self) -> None:
+        for member in self.members:
+            if member.cls is not FunctionFilter:
+                member.make()
 
     def _rule(self, number: int) -> Rule:
         if (rule := self._rules.get(number)) is None:
@@ -148,7 +160,7 @@ class EachRunner(FilterRunner):
         return sum(rule.count() for rule in self.keyed.values())
 
     def _run(self, batch: Batch, result: RunResult) -> None:
-        batch = self._payload.own(batch)
+        batch, self._latest = self._payload.own(batch), self._name_of(batch.supplier)
         if batch.type.untyped and not self._is_sifted(batch):
             batch, _ = self._read(batch, result)  # reports once what cannot be read
         found = self.select(batch, result)
@@ -326,6 +338,9 @@ class EachRunner(FilterRunner):
         for number, rule in sorted(self._rules.items()):
             for stream, state in rule.snapshot().items():
                 streams.setdefault(stream, {})[number] = state
+        with self._payload.namespace.in_use(), set_to(WRITING, None):
+            if variables := self._globals.snapshot():
+                streams.setdefault(self._latest, {})[GLOBALS] = dumps(variables)
         return {stream: dumps(states) for stream, states in streams.items()}
 
     def restore(self, states: dict[str, bytes]) -> None:
@@ -334,7 +349,12 @@ class EachRunner(FilterRunner):
         for stream, saved in states.items():
             for number, state in loads(untagged(saved)).items():
                 try:
-                    self._rule(number).restore({stream: state})
+                    if number == GLOBALS:
+                        self._latest = stream
+                        with self._payload.namespace.in_use():
+                            self._globals.restore(loads(state))
+                    else:
+                        self._rule(number).restore({stream: state})
                 except BaseException as error:  # noqa: BLE001 - user code
                     errors.append(error)
         if errors:

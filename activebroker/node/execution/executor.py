@@ -65,6 +65,7 @@ from activebroker.node.effects import (
 )
 from activebroker.node.execution.block_store import Store
 from activebroker.node.execution.log_writer import LogWriter
+from activebroker.node.execution.proof import prove
 from activebroker.node.execution.sink_writer import SinkWriter
 from activebroker.node.inputs import (
     LogAppended,
@@ -171,6 +172,8 @@ class Executor:
                 self._runner.select = partial(_wanted, SetIndex())
             elif isinstance(self._runner, Partitioner):
                 self._runner.table = self._store.blocks
+            if isinstance(self._runner, FilterRunner) and self.spec.successor is None:
+                prove(self._runner, payload, self.spec)
             log = None
             if isinstance(self._runner, LogWriter) and isinstance(self.spec.role, LogRole):
                 # Whoever asks for a log gets an error if it cannot be opened. One that was there
@@ -296,7 +299,7 @@ class Executor:
         if self._unrestored and self.spec.successor is not None:
             return f"its state cannot be read: {self._unrestored}"
         new = Executor(
-            replace(self.spec, envelope=work.envelope, successor=None),
+            replace(self.spec, envelope=work.envelope, successor=None, proof=""),
             self._unpack,
             self._engines,
             self._store,

@@ -13,7 +13,7 @@ import msgspec
 from activebroker.core import decoding
 from activebroker.core.errors import ConnectorFailed, InvalidOption, error_line
 from activebroker.events import EventType
-from activebroker.filters.pickling.pickler import dumps, loads
+from activebroker.filters.pickling.pickler import dump_code, loads
 from activebroker.io import Connector, Url
 from activebroker.io.schemes import url_class
 from activebroker.io.url import recast
@@ -34,10 +34,10 @@ def describe(
     try:
         if url and (functions := {k: v for k, v in url.options.items() if callable(v)}):
             shipped = shipped[0], functions
-            digest = hashlib.sha256(dumps(functions)).hexdigest()  # another one is an update
+            digest = hashlib.sha256(dump_code(functions)).hexdigest()  # another one is an update
             url = replace(url, options={**url.options, **dict.fromkeys(functions, digest)})
         settings = b"" if url is None else msgspec.json.encode(recast(url, Url))
-        code = b"" if shipped == (None, None) else dumps(shipped)
+        code = b"" if shipped == (None, None) else dump_code(shipped)
     except Exception as error:  # noqa: BLE001 - whatever pickling raises
         what = "is not plain data, or cannot be pickled"
         text = connector.url.scrubbed(f"An option or class of {name!r} {what}: {error_line(error)}")
