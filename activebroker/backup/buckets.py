@@ -12,6 +12,7 @@ from activebroker.core.errors import ActiveBrokerError, DataDamaged, DataUnavail
 from activebroker.io.url import BUCKETS, FILE, Url
 
 BEGUN = "begun"  # an empty object: of two backups with one name, only one creates it
+IN_FLIGHT = 60 << 20  # obstore uploads 12 parts of 5 MiB at a time
 
 
 class BackupPlace:
@@ -49,8 +50,9 @@ class BackupPlace:
             with self._bucket.requesting(self._prefix):
                 self._store.put(self._prefix + BEGUN, b"", mode="create")
                 for name in names:
-                    self._store.put(self._prefix + name, folder / name)
-                    done += size_of([folder / name])
+                    size = size_of([folder / name])
+                    self._bucket.put(self._prefix + name, folder / name, min(size, IN_FLIGHT))
+                    done += size
 
     @contextmanager
     def reading(self, on_step: OnStep) -> Iterator[Path]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Container, Iterator
+import threading
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 
 from activebroker.core.errors import ActiveBrokerError, ConnectorFailed, error_line
@@ -42,3 +43,41 @@ def _without_retry(what: str, remedy: str, cause: str, lasting: Container[int]) 
         if isinstance(error, OSError) and error.errno not in lasting:
             raise
         raise ConnectorFailed(f"{what} ({error_line(error)}). {remedy}", cause=cause) from error
+
+
+@contextmanager
+def catching_panics(*passing: type[BaseException]) -> Iterator[None]:
+    """Raise ConnectorFailed for what `except Exception` misses, such as SystemExit or a panic of
+    a Rust library, which would end the thread unnoticed."""
+    try:
+        yield
+    except BaseException as error:
+        is_main = threading.current_thread() is threading.main_thread()
+        is_ctrl_c = is_main and isinstance(error, KeyboardInterrupt)
+        if is_ctrl_c or isinstance(error, (Exception, GeneratorExit, *passing)):
+            raise
+        raise _crashed(error_line(error)) from error
+
+
+class ThreadGuard:
+    """Carries the error that ends a connector's background thread to the connector's next call."""
+
+    def __init__(self) -> None:
+        self._error = ""
+
+    def run(self, work: Callable[..., object], *args: object, **options: object) -> None:
+        """Call `work`, unless an earlier call has failed: that would leave a gap."""
+        try:
+            if not self._error:
+                work(*args, **options)
+        except BaseException as error:  # noqa: BLE001 - `check` reports it
+            self._error = error_line(error)
+
+    def check(self) -> None:
+        if self._error:
+            raise _crashed(self._error)
+
+
+def _crashed(error: str) -> ConnectorFailed:
+    text = f"The connector has crashed ({error}). Check its options, or report this as a bug."
+    return ConnectorFailed(text, cause="crashed")

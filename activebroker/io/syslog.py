@@ -20,6 +20,7 @@ import numpy as np
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io.connector import Context
+from activebroker.io.failures import ThreadGuard
 from activebroker.io.messages import READ, Inbox, Loss, Message
 from activebroker.io.source import Position, Records, Source
 from activebroker.io.url import Url
@@ -146,8 +147,10 @@ class SyslogSource(Source):
         self._socket.bind(self._address)
         self._socket.settimeout(0.1)
         self._overflows = 0
-        closed = threading.Event()
-        thread = threading.Thread(None, self._receive, "activebroker-syslog", [closed], daemon=True)
+        closed, self._guard = threading.Event(), ThreadGuard()
+        thread = threading.Thread(
+            None, self._guard.run, "activebroker-syslog", [self._receive, closed], daemon=True
+        )
         thread.start()
         self._stack.callback(thread.join)
         self._stack.callback(closed.set)
@@ -160,6 +163,8 @@ class SyslogSource(Source):
 
     def _from_inbox(self, timeout: float) -> tuple[list[Message], list[str]]:
         messages, dropped = self._inbox.take(timeout)
+        if not (messages or dropped):
+            self._guard.check()
         if sys.platform == "linux":
             with suppress(OSError, struct.error):
                 counters = self._socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 36)

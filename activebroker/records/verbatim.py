@@ -7,6 +7,7 @@ is written as long as its field still has that value.
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Any
 
@@ -32,7 +33,7 @@ def with_digits(text: bytes | str) -> Any:
     try:
         return _with_digits(text)
     except ValueError:  # NaN
-        return loads(text)
+        return json.loads(text if isinstance(text, str) else text.decode(), parse_float=msgspec.Raw)
 
 
 def digits_of(cell: str, value: Any, mark: str) -> Any:

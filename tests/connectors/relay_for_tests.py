@@ -16,6 +16,7 @@ class Relay(ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), None)
         self.endpoint = f"http://127.0.0.1:{self.server_address[1]}"
         self.port, self.delay = port, delay
+        self.answer_delay = 0.0
         self.requests = self.bytes = 0
         self.limit = math.inf  # bytes after which each connection is cut
         self.before = lambda request: None  # may hold it back
@@ -41,6 +42,7 @@ class Relay(ThreadingTCPServer):
                 if request and not self.passes(request, _first_line(data)):
                     return
                 request = ""
+                time.sleep(self.answer_delay)
                 client.sendall(data)
 
     def server_close(self):

@@ -121,6 +121,15 @@ def test_the_log_may_be_cleaned_up_during_a_commit(maintain, tmp_path, monkeypat
     assert numbers(tmp_path) == [0, 1]
 
 
+def test_a_table_of_short_runs_is_maintained(tmp_path, monkeypatch):
+    monkeypatch.setattr(sink, "MAINTAIN_EVERY", 3)
+    for n in range(7):
+        Appending(tmp_path, id=f"run{n}").commit(n)
+    assert numbers(tmp_path) == list(range(7))
+    assert len(DeltaTable(tmp_path).file_uris()) == 2
+    assert len(list(tmp_path.glob("_delta_log/*.checkpoint.parquet"))) == 2
+
+
 def test_files_do_not_pile_up(tmp_path, monkeypatch):
     monkeypatch.setattr(sink, "MAINTAIN_EVERY", 3)
     appending = Appending(tmp_path, history_seconds=0)

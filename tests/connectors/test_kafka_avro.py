@@ -282,5 +282,5 @@ def test_debezium_in_avro(kafka, calls, registry):
     key = encoded(registry, kafka.input, record("Key", id="int"), {"id": 1}, "key")
     kafka.send(kafka.input, [encoded(registry, kafka.input, schema, event), None], key=key)
     read = calls.source(kafka.input, registry=registry.url, unwrap="debezium").take(2)
-    assert read.contents == [{"id": 1, "due": "1970-01-02", "amount": "1.50"}, {"id": 1}]
+    assert read.contents == [{"id": 1, "due": "1970-01-02", "amount": 1.5}, {"id": 1}]
     assert sum(len(each.tombstones) for each in read.records) == 1

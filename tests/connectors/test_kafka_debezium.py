@@ -3,7 +3,7 @@
 import json
 import subprocess
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import date
 from decimal import Decimal
 from pathlib import Path
@@ -19,12 +19,15 @@ from activebroker.core.errors import ConnectorFailed
 from activebroker.events import JSON, EventType
 from activebroker.io import Url
 from activebroker.io.kafka.debezium import Debezium
-from activebroker.io.payloads import Undecodable, UnusableSchema
+from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema
+from predicate_extract import TRUE
 
 pytestmark = pytest.mark.xdist_group("kafka")
 kafka, calls = fixtures.kafka, fixtures.calls
 TOAST, TIME = "__debezium_unavailable_value", "io.debezium.time."
 DECIMAL = {"name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}}
+DOCUMENT = {"name": "io.debezium.data.Json"}
+BITS = {"name": "io.debezium.data.Bits", "parameters": {"length": "10"}}
 UNWRAP = {"unwrap": "debezium", "follow": False}
 
 
@@ -45,7 +48,7 @@ def change(op, after=None, before=None, **columns):
 
 def row_of(value, cls=None):
     debezium = Debezium(Url("kafka"), EventType.of(cls) if cls else JSON, None)
-    return json.loads(msgspec.json.encode(debezium.change(value, None)[0]))
+    return json.loads(msgspec.json.encode(debezium.change(value, None)[0]), parse_float=Decimal)
 
 
 def send_history(kafka):
@@ -65,14 +68,20 @@ def send_history(kafka):
 @pytest.mark.parametrize(
     ("kind", "given", "expected"),
     [
-        (DECIMAL, "+x4=", "-12.50"),
+        (DECIMAL, "+x4=", Decimal("-12.50")),
         (DECIMAL, 12.5, 12.5),
         (DECIMAL, None, None),
-        ({"type": "array", "items": DECIMAL}, ["AQ==", None], ["0.01", None]),
+        (DECIMAL, "f/////////8=", Decimal("92233720368547758.07")),
+        ({"type": "map", "values": DECIMAL}, {"a": "AQ=="}, {"a": Decimal("0.01")}),
+        (DOCUMENT, '{"a":\n[0.12345678901234567891]}', {"a": [Decimal("0.12345678901234567891")]}),
+        ({"type": "array", "items": DOCUMENT}, ['"a"', "1"], ["a", 1]),
+        (BITS, "BQE=", "0100000101"),
+        ({"name": TIME + "NanoDuration"}, -1001, "-PT0.000001001S"),
+        ({"type": "array", "items": DECIMAL}, ["AQ==", None], [Decimal("0.01"), None]),
         (
             {"name": "io.debezium.data.VariableScaleDecimal"},
             {"scale": 9, "value": "AQ=="},
-            "0.000000001",
+            Decimal("0.000000001"),
         ),
         ({"name": TIME + "Date"}, -1, "1969-12-31"),
         ({"name": TIME + "Timestamp"}, 1000, "1970-01-01T00:00:01"),
@@ -88,6 +97,38 @@ def test_logical_types(kind, given, expected):
     assert row_of(change("c", {"x": given}, x=kind)) == {"x": expected}
 
 
+@pytest.mark.parametrize(
+    ("kind", "given", "annotation", "expected"),
+    [
+        (DECIMAL, "+x4=", Decimal, Decimal("-12.5")),
+        (DECIMAL, "+x4=", str | None, "-12.50"),
+        (DECIMAL, "+x4=", float, -12.5),
+        (DOCUMENT, '{"a": 1}', str, '{"a": 1}'),
+        (DOCUMENT, '{"a":\n1}', ab.Json, {"a": 1}),
+        (DOCUMENT, '{"a": 1}', dict[str, int], {"a": 1}),
+        (DOCUMENT, '["a"]', list[str], ["a"]),
+        ({"type": "array", "items": DOCUMENT}, ["{}"], list[str], ["{}"]),
+        ({"type": "array", "items": DOCUMENT}, ["{}"], list[ab.Json], [{}]),
+        (BITS, "BQE=", bytes, b"\5\1"),
+        (BITS, "BQE=", int, 261),
+    ],
+)
+def test_a_declared_field_chooses_the_form(kind, given, annotation, expected):
+    type = EventType.of(make_dataclass("Row", [("x", annotation)]))
+    row, _ = Debezium(Url("kafka"), type, None).change(change("c", {"x": given}, x=kind), None)
+    decoded = Transcoded([msgspec.json.encode(row)], None, [b""]).decode(type, TRUE)
+    assert not decoded.bad
+    assert type.codec.decode(decoded.columns, 1)[0].x == expected
+
+
+def test_a_field_tells_the_operation():
+    debezium = Debezium(Url.parse("kafka://127.0.0.1/t", op_field="op"), JSON, None)
+    for op in "crud":
+        assert debezium.change(change(op, {"id": 1}, {"id": 1}), None)[0] == {"id": 1, "op": op}
+    with pytest.raises(UnusableSchema, match="has a column 'op'"):
+        debezium.change(change("c", {"op": 1}), None)
+
+
 def test_nothing_is_guessed_in_silence_without_a_schema(caplog):
     row = row_of(change("c", {"born": 1, "owes": "1.5"}), Customer)
     assert row == {"born": "1970-01-02", "owes": "1.5"}
@@ -101,6 +142,10 @@ def test_nothing_is_guessed_in_silence_without_a_schema(caplog):
     [
         (change("t"), "truncated"),
         (change("d"), "no columns"),
+        (change("c", {"x": '1, "id": 2'}, x=DOCUMENT), "x: "),
+        (change("u", {"x": TOAST}, x=DOCUMENT), "REPLICA IDENTITY"),
+        (change("u", {"x": f'{{"{TOAST}":"{TOAST}"}}'}, x=DOCUMENT), "REPLICA IDENTITY"),
+        (change("c", {"x": 9223372036825200000}, x={"name": TIME + "NanoTimestamp"}), "infinite"),
         (change("u", {"x": TOAST}), "REPLICA IDENTITY"),
         (change("u", {"x": TOAST.encode().hex()}), "REPLICA IDENTITY"),
         (change("u", {"x": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"]}), "REPLICA IDENTITY"),

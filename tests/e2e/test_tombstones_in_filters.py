@@ -4,10 +4,13 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 import pytest
+from brokers_for_tests import until
 
 import activebroker as ab
 from activebroker.io import Records, Source
+from activebroker.patterns import Pattern
 from activebroker.records import Mappings
+from activebroker.windows import Aggregate, Count, IntervalJoin, Tumbling
 
 COUNT = 60
 
@@ -162,3 +165,34 @@ def test_what_a_hook_makes_after_a_tombstone_is_live(fabric, filter):
         with customers.supplier("crm") as supplier:
             supplier.publish(Customer(0))
         assert marks(events, 1) == [(1, False)]
+
+
+def counting(**options):
+    return Aggregate(Tumbling(10), key="name", time="id", n=Count(), **options)
+
+
+@pytest.mark.slow(sample=6)
+@pytest.mark.parametrize(
+    ("operator", "options"),
+    [
+        (counting(), {}),
+        (counting(lateness=25, where="id >= 0"), {"at": "atlanta"}),
+        (counting(), {"at": ["atlanta", "dallas"]}),
+        (counting(partial=True), {}),
+        (Pattern(key="id", time="id", within=1).begin("any", lambda c: c.id >= 0), {}),
+        (IntervalJoin(key="id", time="id", between=(0, 1), how="left"), {}),
+    ],
+)
+def test_an_operator_reports_a_tombstone_and_leaves_it_out(fabric, operator, options):
+    customers, others = (fabric.channel(name, Customer) for name in ("customers", "others"))
+    if isinstance(operator, IntervalJoin):
+        results = fabric.derive([customers, others], operator)
+    else:
+        results = customers.derive(operator, **options)
+    with results.subscribe(timeout=60) as events:
+        others.supplier("crm").publish(Customer(1000))
+        customers.add_source(Changes()).wait(60)
+        until(lambda: len(list(results.errors)) >= 10, "tombstones are reported")
+        assert all(e.seq % 3 == 0 and "tombstone" in e.error for e in results.errors)
+        customers.close()
+        assert sum(getattr(event.content, "n", 1) for event in events) == COUNT * 2 // 3

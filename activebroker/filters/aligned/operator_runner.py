@@ -1,4 +1,5 @@
-"""Gives an operator the merged stream, without the events that are late or have no time."""
+"""Gives an operator the merged stream, without the events that are late, have no time, or
+are tombstones."""
 
 from __future__ import annotations
 
@@ -26,6 +27,10 @@ from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.format import dumps, loads
 
 NOT_REPLAYED = "Its time has passed, so a replay cannot add it to the results."
+DELETION = (
+    "It is a tombstone. {} leaves it out, and cannot take the deleted row out of its results. To "
+    "ignore deletions, give the source tombstones=false, or filter on event.tombstone."
+)
 
 
 class OperatorRunner(AlignedRunner):
@@ -63,11 +68,20 @@ class OperatorRunner(AlignedRunner):
         numbers = np.arange(released.first, released.first + len(keys))
         batches = [run.batch for run in runs if run.batch is not None]
         behind = released.behind is not None and keys[0] < released.behind
-        if not behind and released.marks is None and len(batches) == len(runs):
+        deletes = any(batch.tombstones is not None for batch in batches)
+        if not (behind or deletes) and released.marks is None and len(batches) == len(runs):
             return self._ordered(batches, released.order, keys, numbers)
         bad = keys < released.behind if behind else np.zeros(len(keys), np.bool_)
         bad = bad if released.marks is None else bad | (released.marks != 0)
         order = np.arange(len(keys)) if released.order is None else released.order
+        if deletes:
+            masks = [
+                np.zeros(len(run.keys), np.bool_)
+                if run.batch is None or run.batch.tombstones is None
+                else run.batch.tombstones
+                for run in runs
+            ]
+            bad = bad | np.concatenate(masks)[order]
         good = np.empty(len(keys), np.bool_)  # by row
         good[order] = ~bad
         starts = np.cumsum([0, *(len(run.keys) for run in runs)])
@@ -100,6 +114,10 @@ class OperatorRunner(AlignedRunner):
 
     def _lose(self, released: Released, index: int, batch: Batch, row: int) -> None:
         timing, seq = self.timing, int(batch.seqs[row])
+        if batch.tombstones_at(row):
+            error = EventRefused(DELETION.format(self._name), cause="tombstone")
+            self.fail(error, batch.supplier, seq, sketch_of(batch, row))
+            return
         mark = 0 if released.marks is None else released.marks[index]
         if mark == TIMELESS:
             field = timing.fields[self.parents.of(batch.supplier)[0]]

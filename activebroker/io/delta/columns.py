@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from tempfile import TemporaryDirectory
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import chain
+from typing import Any
 from urllib.parse import quote
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from deltalake import DeltaTable, write_deltalake
-from deltalake.exceptions import DeltaError
+from deltalake import DeltaTable
 from pyarrow import types
 
+from activebroker.io.delta.rules import Rules, is_generated
+from activebroker.io.delta.values import converted, json_column
 from activebroker.io.files.parquet_encoder import MOST_COLUMNS
 
-UNFIT = pa.ArrowException, ValueError, TypeError, OverflowError
-_CHECK = "delta.constraints."
+UNFIT = pa.ArrowException, ValueError, TypeError, ArithmeticError
 _STAND_INS = {
     pa.uint8(): pa.int16(),
     pa.uint16(): pa.int32(),
@@ -33,11 +35,20 @@ class Columns:
         self.schema = pa.schema(table.schema().to_arrow() if table else [])
         self.partition_by = table.metadata().partition_columns if table else partition_by
         properties = table.metadata().configuration if table else {}
-        self._checks = {k[len(_CHECK) :]: v for k, v in properties.items() if k.startswith(_CHECK)}
-        self._has_rules = bool(self._checks) or any(
-            "not null" in str(each.type) or b"delta.invariants" in (each.metadata or ())
-            for each in self.schema
-        )
+        self._rules = Rules(self.schema, properties)
+        self._is_mapped = properties.get("delta.columnMapping.mode", "none").lower() != "none"
+
+    def fit_records(self, records: Sequence[Any]) -> pa.Table:
+        """As `fit`, for JSON objects whose floats have their digits."""
+        for record in records:
+            if not (isinstance(record, dict) and record):
+                raise TypeError(record if isinstance(record, Exception) else "it has no fields")
+        known = {field.name.lower(): _stored(field.type) for field in self.schema}
+        columns = {}
+        for name in dict.fromkeys(chain.from_iterable(records)):
+            with _naming(name, type := known.get(name.lower())):
+                columns[name] = json_column([record.get(name) for record in records], type)
+        return self.fit(pa.record_batch(columns))
 
     def fit(self, rows: pa.RecordBatch) -> pa.Table:
         """Raises one of UNFIT, and adds no column then."""
@@ -46,6 +57,11 @@ class Columns:
         schema = pa.schema(_united(self.schema, own))
         if len(schema) > max(MOST_COLUMNS, len(self.schema)):
             raise ValueError(f"more than {MOST_COLUMNS} columns")
+        if self._is_mapped and (new := [f.name for f in schema if f not in self.schema]):
+            raise ValueError(
+                f"{new[0]!r} is new or has a new field, which deltalake cannot add to a table with "
+                "column mapping; add it with ALTER TABLE"
+            )
         if not set(self.partition_by) < set(schema.names):
             raise ValueError(f"a new table needs values for {self.partition_by} and another field")
         given = {
@@ -54,8 +70,14 @@ class Columns:
             )
             for each, column in zip(own, rows.columns, strict=True)
         }
-        columns = [given.get(each.name.lower(), pa.nulls(len(rows), each.type)) for each in schema]
-        fitted = pa.table(columns, schema.names).cast(schema)  # which checks NOT NULL
+        columns = []
+        for field in schema:
+            column, type = given.get(field.name.lower()), _stored(field.type)
+            with _naming(field.name, type):
+                columns.append(
+                    pa.nulls(len(rows), type) if column is None else converted(column, type)
+                )
+        fitted = self._rules.apply(pa.table(columns, schema.names), schema)
         self._check(fitted)
         self.schema = schema
         return fitted
@@ -70,17 +92,16 @@ class Columns:
                     raise ValueError(f"{name!r} is NOT NULL, and an empty partition value is null")
                 if len(f"{name}={quote(str(value), safe='')}".encode()) > 255:
                     raise ValueError(f"the value of {name!r} is too long for a folder's name")
-        if self._has_rules and len(rows):  # deltalake evaluates them only while it writes
-            try:
-                with TemporaryDirectory() as folder:
-                    trial = DeltaTable.create(folder, rows.schema)
-                    if self._checks:
-                        trial.alter.add_constraint(self._checks)
-                    write_deltalake(trial, rows, mode="append")
-            except DeltaError as error:
-                if "Invalid data found" not in str(error):
-                    raise
-                raise ValueError(" ".join(str(error).partition("Preview")[0].split())) from None
+
+
+@contextmanager
+def _naming(name: str, type: pa.DataType | None) -> Iterator[None]:
+    try:
+        yield
+    except MemoryError:
+        raise
+    except UNFIT as error:
+        raise ValueError(f"{name!r} is {type or 'new'} in the table: {error}") from None
 
 
 def _stored(type: pa.DataType) -> pa.DataType:
@@ -113,7 +134,7 @@ def _united(old: Iterable[pa.Field], new: list[pa.Field]) -> list[pa.Field]:
     if len(names) < len(new):
         raise ValueError("the names of two fields differ only in case")
     for name, each in fields.items():
-        if name not in names and not each.nullable:
+        if name not in names and not (each.nullable or is_generated(each)):
             raise ValueError(f"{each.name!r} is NOT NULL, and has no value")
     for each in new:
         if not each.name or "\0" in each.name:  # Arrow's C interface would cut it there

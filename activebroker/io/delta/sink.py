@@ -7,12 +7,13 @@ dead; the transaction lets only one of them commit.
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import time
 import zlib
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Annotated
 
 import msgspec
@@ -34,6 +35,7 @@ from activebroker.io.delta.storage import S3, Disk
 from activebroker.io.files.parquet_encoder import declared_columns, slicer
 from activebroker.io.sink import Refused, Sink
 from activebroker.io.url import Url
+from activebroker.records.encoders import csv_contents
 
 log = logging.getLogger(__name__)
 VERSION = 1
@@ -42,7 +44,8 @@ MAINTAINED = "activebroker.maintain"  # a property of the table
 MAINTAIN_EVERY, COMPACT_BYTES = 100, 8 << 20  # commits; larger files are not rewritten
 _NO_HOOKS = PostCommitHookProperties(create_checkpoint=False, cleanup_expired_logs=False)
 _LASTING = re.compile(  # deltalake has few classes of errors, so their text decides
-    "Unsupported|not supported|Invalid data found|403 Forbidden|501 Not Implemented"
+    "Unsupported|not (yet )?(supported|implemented)|Invalid data found|403 Forbidden"
+    "|501 Not Implemented|Error during planning|ParserError|Schema error"
     "|Permission denied|Read-only file system|Not a directory|File exists|File name too long"
 )
 
@@ -89,6 +92,7 @@ class DeltaSink(Sink):
         self._config = self._storage.connect()
         stored = self._storage.names(self._marks)  # first, for the store's errors name a remedy
         table = self._load()
+        self._checkpoint = 0  # the version of the last one that is known
         self._number = (table.transaction_version(self._app) if table else None) or 0
         self._columns = Columns(table, self._partition_by)
         try:
@@ -111,9 +115,16 @@ class DeltaSink(Sink):
             raise ConnectorFailed(text, cause=Cause.NEWER_FORMAT, path=path)
         return data[1:]
 
+    @_writing()
     def write(self, batch: Batch) -> Sequence[Refused]:
         refused: list[Refused] = []
-        rows, fit = slicer(batch), self._columns.fit
+        rows = slicer(batch) if declared_columns(batch.type).num_columns else None
+        records = [] if rows else csv_contents(batch)
+
+        def fit(some: Sequence[int]) -> pa.Table:
+            if rows:
+                return self._columns.fit(rows(some))
+            return self._columns.fit_records(records[some[0] : some[-1] + 1])
 
         def refuse(row: int, error: BaseException) -> None:
             if not isinstance(error, UNFIT) or isinstance(error, MemoryError):
@@ -122,15 +133,22 @@ class DeltaSink(Sink):
             refused.append(Refused(row, f"{reason} Declare an event type, or change the table."))
 
         if len(batch):
-            self._rows += piecewise(range(len(batch)), lambda some: fit(rows(some)), refuse)
+            self._rows += piecewise(range(len(batch)), fit, refuse)
         return refused
 
     @_writing()
     def commit(self, mark: bytes) -> None:
         if not self._rows:  # the stored mark still covers all that is in the table
             return
+        with self._storage.uploading(sum(rows.nbytes for rows in self._rows)) as timeouts:
+            table = self._append(mark, timeouts)
+        if _is_maintained(table) and self._is_due(table.version()):
+            with self._storage.uploading(COMPACT_BYTES) as timeouts:
+                self._maintain(self._load(**timeouts) or table)
+
+    def _append(self, mark: bytes, timeouts: dict[str, str]) -> DeltaTable:
         # Loaded anew: a table that is kept ignores later checkpoints, and gets ever slower.
-        table = self._load() or self._create()
+        table = self._load(**timeouts) or self._create(**timeouts)
         if (table.transaction_version(self._app) or 0) != self._number:
             raise ConnectionError("The sink has committed at another place, or its table is new.")
         rows = pa.concat_tables(self._rows, promote_options="permissive").combine_chunks()
@@ -139,7 +157,6 @@ class DeltaSink(Sink):
         least, before = (self._number // STEP + 1) * STEP, table.version()
         number = least + zlib.crc32(mark) % STEP
         self._storage.put(f"{self._marks}/{number}", bytes([VERSION]) + mark)
-        is_maintained = table.metadata().configuration.get(MAINTAINED) == "true"
         transaction = Transaction(self._app, number, int(time.time() * 1000))
         write_deltalake(
             table,
@@ -147,15 +164,23 @@ class DeltaSink(Sink):
             mode="append",
             schema_mode=None if rows.schema == pa.schema(table.schema().to_arrow()) else "merge",
             commit_properties=CommitProperties(app_transactions=[transaction]),
-            post_commithook_properties=_NO_HOOKS if is_maintained else None,
+            post_commithook_properties=_NO_HOOKS if _is_maintained(table) else None,
         )
         self._storage.sync(before, table.version())
         self._number, self._rows, self._columns = number, [], columns
         for name in self._storage.names(self._marks):
             if name.isdecimal() and int(name) < least - STEP:
                 self._storage.delete(f"{self._marks}/{name}")
-        if is_maintained and least // STEP % MAINTAIN_EVERY == 0:
-            self._maintain(table)
+        return table
+
+    def _is_due(self, version: int) -> bool:
+        """Whether to maintain the table. A short run has too few commits to go by its own."""
+        if version - self._checkpoint >= MAINTAIN_EVERY:
+            with suppress(FileNotFoundError, ValueError, KeyError):  # the file is only a hint
+                hint = json.loads(self._storage.get("_delta_log/_last_checkpoint"))
+                self._checkpoint = hint["version"]
+        is_behind = version - self._checkpoint >= MAINTAIN_EVERY
+        return is_behind or self._number // STEP % MAINTAIN_EVERY == 0
 
     def finish(self) -> None:
         if len(self._columns.schema) and self._load() is None:
@@ -165,13 +190,13 @@ class DeltaSink(Sink):
     def close(self) -> None:
         self._rows = []
 
-    def _load(self) -> DeltaTable | None:
+    def _load(self, **timeouts: str) -> DeltaTable | None:
         try:
-            return DeltaTable(self._storage.uri, storage_options=self._config)
+            return DeltaTable(self._storage.uri, storage_options=self._config | timeouts)
         except TableNotFoundError:
             return None
 
-    def _create(self) -> DeltaTable:
+    def _create(self, **timeouts: str) -> DeltaTable:
         kept = f"interval {self._options.history_seconds} seconds"
         history = {f"delta.{what}RetentionDuration": kept for what in ("log", "deletedFile")}
         return DeltaTable.create(
@@ -179,7 +204,7 @@ class DeltaSink(Sink):
             self._columns.schema,
             partition_by=self._columns.partition_by,
             configuration=history | {MAINTAINED: "true"},
-            storage_options=self._config,
+            storage_options=self._config | timeouts,
             commit_properties=CommitProperties(max_commit_retries=0),  # another may be first
             raise_if_key_not_exists=False,
         )
@@ -201,3 +226,7 @@ class DeltaSink(Sink):
         table.create_checkpoint()
         self._storage.sync(before, table.version())
         table.cleanup_metadata()
+
+
+def _is_maintained(table: DeltaTable) -> bool:
+    return table.metadata().configuration.get(MAINTAINED) == "true"

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import quote, unquote
@@ -23,6 +24,11 @@ class Disk:
         """Returns the storage options of deltalake."""
         make_folder(self._root)
         return {}
+
+    @contextmanager
+    def uploading(self, size: int) -> Iterator[dict[str, str]]:
+        """Yield further storage options, for writing this many bytes."""
+        yield {}
 
     def names(self, folder: str) -> list[str]:
         return [each.name for each in self._root.glob(f"{folder}/*")]
@@ -61,9 +67,9 @@ class Disk:
 
 class S3:
     def __init__(self, url: Url) -> None:
-        from activebroker.io.objects.store import Bucket  # another extra
+        from activebroker.io.objects.store import Bucket, timeouts  # another extra
 
-        self._bucket = Bucket(replace(url, scheme="s3"))
+        self._bucket, self._timeouts = Bucket(replace(url, scheme="s3")), timeouts
         self._root = f"{url.path.rstrip('/')}/".lstrip("/")
         self.uri, self.settings = self._bucket.shown(quote(self._root)), self._bucket.settings
 
@@ -71,11 +77,18 @@ class S3:
         self._store = self._bucket.connect()
         self._bucket.check_conditions(self._store, f"{self._root}_activebroker")
         config = {k.removeprefix("aws_"): v for k, v in self._bucket.config().items()}
-        if endpoint := config.pop("endpoint", os.environ.get("AWS_ENDPOINT_URL")):
+        if endpoint := config.pop("endpoint", None):
             config |= {"endpoint_url": endpoint, "allow_http": str(endpoint[:5] == "http:").lower()}
             # Without a region, the AWS SDK would ask the cloud's metadata service.
-            config.setdefault("region", os.environ.get("AWS_REGION", "us-east-1"))
-        return {f"AWS_{k.upper()}": v for k, v in config.items()} | {"max_retries": "3"}
+            region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION")
+            config.setdefault("region", region or "us-east-1")
+        client = {"max_retries": "3", **self._timeouts(self._bucket.timeout)}
+        return {f"AWS_{k.upper()}": v for k, v in config.items()} | client
+
+    @contextmanager
+    def uploading(self, size: int) -> Iterator[dict[str, str]]:
+        with self._bucket.uplink.sending(size, self._bucket.timeout) as seconds:
+            yield self._timeouts(seconds)
 
     def names(self, folder: str) -> list[str]:
         with self._bucket.requesting(key := self._root + folder):
@@ -87,7 +100,7 @@ class S3:
 
     def put(self, name: str, data: bytes) -> None:
         with self._bucket.requesting(key := self._root + name):
-            self._store.put(key, data)
+            self._bucket.put(key, data)
 
     def delete(self, name: str) -> None:
         with self._bucket.requesting(key := self._root + name):

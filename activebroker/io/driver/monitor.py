@@ -82,7 +82,7 @@ class Monitor:
         try:
             if connector is not None:
                 connector.close()
-        except Exception as error:  # noqa: BLE001 - a client whose server is away
+        except BaseException as error:  # noqa: BLE001 - a client whose server is away
             assert connector is not None
             log.info("closing %r: %s", self._spec.name, connector.url.scrubbed(error_line(error)))
 

@@ -26,7 +26,7 @@ from activebroker.io.driver.monitor import Monitor, is_final
 from activebroker.io.driver.numbered import Numbered, ParsedSet, paced_of, predicate_of
 from activebroker.io.driver.partition import Demand, Partition, covers
 from activebroker.io.driver.suppliers import NotTaken, Suppliers, of_the_fabric
-from activebroker.io.failures import reading
+from activebroker.io.failures import catching_panics, reading
 from activebroker.io.source import ColumnarSource, Records, Source
 from activebroker.matching import EVERYTHING
 from activebroker.matching.interest import Paced
@@ -114,7 +114,8 @@ class Reader:
         with suppress(_Interrupted):
             yield from self._until_done()
         self._is_stopping = True
-        with suppress(_Interrupted, Exception):  # the next start repeats what is not committed
+        # The next start repeats what is not committed.
+        with suppress(Exception), catching_panics():
             yield from self._stop()
         self._shut()
         self.suppliers.drop()
@@ -142,8 +143,9 @@ class Reader:
         """Read until the source has finished or failed, and store that."""
         suppliers = self.suppliers
         try:
-            yield from self._read((yield from self._open()))
-            yield from suppliers.end(() if self._order.keep else list(suppliers.partitions))
+            with catching_panics(_Interrupted):
+                yield from self._read((yield from self._open()))
+                yield from suppliers.end(() if self._order.keep else list(suppliers.partitions))
             outcome = replace(self._monitor.activity, state="finished", error="", cause="")
         except Exception as error:
             if not is_final(error):
@@ -168,7 +170,7 @@ class Reader:
         if suppliers.partitions:
             yield from suppliers.commit()
             if self._ends and self._is_open and self._source is not None:
-                with suppress(Exception):  # its server is away, and lets the session expire
+                with suppress(BaseException):  # its server is away, and lets the session expire
                     self._source.remove()
             yield from suppliers.end(list(suppliers.partitions) if self._ends else ())
             yield from suppliers.close(suppliers.partitions)

@@ -132,7 +132,7 @@ def _in_a_thread(stream: Stream) -> Future[bytes]:
     def read() -> None:
         try:
             piece.set_result(stream.read(ZSTD_PIECE))
-        except Exception as error:  # noqa: BLE001 - the reader gets it
+        except BaseException as error:  # noqa: BLE001 - the reader gets it
             piece.set_exception(error)
 
     threading.Thread(target=read, name="activebroker-zstd", daemon=False).start()

@@ -2,47 +2,35 @@
 
 from __future__ import annotations
 
-import base64
 import logging
 import re
-from collections.abc import Callable, Mapping
-from datetime import date, datetime, timedelta
 from decimal import Decimal
-from functools import lru_cache, partial
-from typing import Any, NoReturn
+from functools import partial
+from typing import Any
 
 import msgspec
 
 from activebroker.core.decoding import json_decoder
 from activebroker.events import EventType
-from activebroker.events.columns.json_text import loads
 from activebroker.io.kafka.avro import Avro
+from activebroker.io.kafka.logical_types import (
+    DECLARED,
+    SCHEMAS,
+    UNAVAILABLE,
+    Numeric,
+    converted,
+    for_field,
+    of_avro,
+    of_json,
+)
 from activebroker.io.kafka.registry import Reader
-from activebroker.io.payloads import Undecodable, UnusableSchema, number
+from activebroker.io.payloads import Undecodable, UnusableSchema
 from activebroker.io.url import Url
 from activebroker.records.target import target_of
-from activebroker.records.verbatim import with_digits
+from activebroker.records.verbatim import SHORT, with_digits
 
 log = logging.getLogger(__package__)
-Convert = Callable[[Any], Any]
 _members = json_decoder(dict[str, msgspec.Raw]).decode
-_EPOCH = datetime(1970, 1, 1)
-_NANOSECONDS = {None: 10**6, "Micro": 1000, "Nano": 1}
-_TEMPORAL = re.compile(
-    r"(?:io\.debezium\.time|org\.apache\.kafka\.connect\.data)\."
-    r"(Micro|Nano)?(Date|Timestamp|Time|Duration)"
-)
-_TOAST = "__debezium_unavailable_value"
-_TOASTS = (_TOAST, _TOAST.encode(), base64.b64encode(_TOAST.encode()).decode())
-_UNAVAILABLE = (  # as a string, as bytes, in an array, in an hstore
-    *_TOASTS,
-    *([form] for form in _TOASTS),
-    list(_TOAST.encode()),
-    _TOAST.encode().hex(),
-    ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],  # in a uuid[]: the UUID of that name
-    {_TOAST: _TOAST},
-    f'{{"{_TOAST}":"{_TOAST}"}}',
-)
 _BLANKS: dict[str, Any] = {  # by Arrow's names of types
     **dict.fromkeys(("int", "double", "decimal", "date", "timestamp"), 0),
     "string": "",
@@ -52,7 +40,7 @@ _BLANKS: dict[str, Any] = {  # by Arrow's names of types
     "time": "00:00",
     "duration": "PT0S",
 }
-_SCHEMAS = "Set schemas.enable=true for Debezium's converters, or use Avro."
+_PLAIN = frozenset((str, int, bool, type(None), msgspec.Raw))
 
 
 class Debezium:
@@ -62,6 +50,9 @@ class Debezium:
         self._kinds = (
             {} if target.inferred else {k: target.kinds[n] for n, k in target.keys.items()}
         )
+        self._fields = {key: kind.field(key) for key, kind in self._kinds.items()}
+        self._op_field: str | None = url.options.get("op_field")
+        self._long: set[str] = set()  # the columns that have had more digits than a float
         sorts = {
             key: re.split("[^a-z]", str(kind.arrow).removeprefix("large_"))[0]
             for key, kind in self._kinds.items()
@@ -71,16 +62,16 @@ class Debezium:
             for key, kind in self._kinds.items()
             if target.requires(key) and (kind.nullable or sorts[key] in _BLANKS)
         }
-        declared = {key: _DECLARED[sort] for key, sort in sorts.items() if sort in _DECLARED}
-        row = partial(_converted, declared)
-        self._by_class = {"key": row, "value": partial(_converted, {"before": row, "after": row})}
+        declared = {key: DECLARED[sort] for key, sort in sorts.items() if sort in DECLARED}
+        row = partial(converted, declared)
+        self._by_class = {"key": row, "value": partial(converted, {"before": row, "after": row})}
 
     def change(self, value: bytes | None, key: bytes | None) -> tuple[dict[str, Any] | None, bool]:
         """The row, or None if the record is about none; and whether it is deleted. Raises
         Undecodable."""
         match None if value is None else self._decode(value, "value"):
-            case {"op": "c" | "r" | "u", "after": dict(after), **event}:
-                return self._complete(after, event.get("before")), False
+            case {"op": "c" | "r" | "u" as op, "after": dict(after), **event}:
+                return self._row(self._complete(after, event.get("before")), op), False
             case {"op": "d", "before": dict(before)}:
                 return self._deleted(before), True
             case None if key is None:
@@ -105,11 +96,11 @@ class Debezium:
                 schema, datum = self._registry.decode(data, what)
                 if not isinstance(schema, Avro):
                     raise UnusableSchema("unwrap=debezium reads only plain JSON and Avro.")
-                convert = _of_avro(schema)
+                convert = of_avro(schema)
             elif (members := _members(data)).keys() == {"schema", "payload"}:
                 datum, convert = (
                     with_digits(bytes(members["payload"])),
-                    _of_json(bytes(members["schema"])),
+                    of_json(bytes(members["schema"])),
                 )
             else:
                 datum, convert = with_digits(data), self._by_class[what]
@@ -118,7 +109,7 @@ class Debezium:
                     log.warning(
                         "%s has no schemas, so decimals may be Base64, and times numbers. %s",
                         self._url,
-                        _SCHEMAS,
+                        SCHEMAS,
                     )
             return convert(datum) if convert and datum else datum
         except Undecodable:
@@ -128,9 +119,9 @@ class Debezium:
 
     def _complete(self, after: dict[str, Any], before: Any) -> dict[str, Any]:
         for column, value in after.items():
-            if value in _UNAVAILABLE and (not self._kinds or column in self._kinds):
+            if value in UNAVAILABLE and (not self._kinds or column in self._kinds):
                 after[column] = before.get(column) if isinstance(before, dict) else None
-                if not after[column] or after[column] in _UNAVAILABLE:
+                if not after[column] or after[column] in UNAVAILABLE:
                     raise Undecodable(
                         f"The change lacks the unchanged, large value of {column!r}. Give the "
                         "table REPLICA IDENTITY FULL, or declare a class without that field."
@@ -139,100 +130,24 @@ class Debezium:
 
     def _deleted(self, before: dict[str, Any]) -> dict[str, Any]:
         """Databases may send only the key, and a class may require more."""
-        known = {k: v for k, v in before.items() if v is not None and v not in _UNAVAILABLE}
-        return (self._blanks if self._kinds else dict.fromkeys(before)) | known
+        known = {k: v for k, v in before.items() if v is not None and v not in UNAVAILABLE}
+        return (self._blanks if self._kinds else dict.fromkeys(before)) | self._row(known, "d")
 
+    def _row(self, row: dict[str, Any], op: str) -> dict[str, Any]:
+        for column, value in row.items():
+            if type(value) not in _PLAIN:
+                row[column] = for_field(value, self._fields.get(column))
+                if type(value) is Numeric and len(value) > SHORT and not self._fields:
+                    self._check_digits(column, value)
+        if self._op_field in row:
+            raise UnusableSchema(f"The table has a column {self._op_field!r}: change `op_field`.")
+        return row | {self._op_field: op} if self._op_field else row
 
-@lru_cache(maxsize=1024)
-def _of_json(schema: bytes) -> Convert | None:
-    return _converter(loads(schema), None)
-
-
-@lru_cache(maxsize=1024)
-def _of_avro(avro: Avro) -> Convert | None:
-    return _converter(avro.schema, avro.names)
-
-
-def _converter(schema: Any, names: Mapping[str, Any] | None) -> Convert | None:
-    """What decodes the logical types in a schema of Kafka Connect, or with `names` of Avro."""
-    if isinstance(schema, list):
-        return _converter(next((branch for branch in schema if branch != "null"), None), names)
-    if isinstance(schema, str):
-        schema = (names or {}).get(schema) or {"type": schema}
-    if schema is None or "logicalType" in schema:  # which the Avro reader has applied
-        return None
-    name = schema.get("connect.name") or schema.get("name") or ""
-    if found := _TEMPORAL.fullmatch(name):
-        return partial(_temporal, found[2], _NANOSECONDS[found[1]])
-    if name == "org.apache.kafka.connect.data.Decimal":
-        return partial(
-            _decimal, (schema.get("parameters") or schema["connect.parameters"])["scale"]
-        )
-    if name == "io.debezium.data.VariableScaleDecimal":
-        return lambda value: _decimal(value["scale"], value["value"])
-    if item := _converter(schema.get("items"), names):
-        return lambda values: (
-            values
-            if values in _UNAVAILABLE
-            else [None if value is None else item(value) for value in values]
-        )
-    if names is not None and schema["type"] in ("float", "double"):
-        return number
-    parts = (
-        (f["field"], f) if names is None else (f["name"], f["type"])
-        for f in schema.get("fields", ())
-    )
-    columns = {column: convert for column, part in parts if (convert := _converter(part, names))}
-    return partial(_converted, columns) if columns else None
-
-
-def _converted(columns: Mapping[str, Convert], row: dict[str, Any]) -> dict[str, Any]:
-    for column, convert in columns.items():
-        if (value := row.get(column)) is not None:
-            try:
-                row[column] = convert(value)
-            except (ValueError, ArithmeticError) as error:
-                kind = UnusableSchema if isinstance(error, UnusableSchema) else Undecodable
-                raise kind(f"{column}: {error}") from None
-    return row
-
-
-def _decimal(scale: int | str, value: Any) -> Any:
-    if isinstance(value, str):
-        value = base64.b64decode(value, validate=True)
-    if not isinstance(value, bytes):  # decimal.format=NUMERIC
-        return value
-    return format(
-        Decimal(f"{int.from_bytes(value, signed=True)}E{-int(scale)}"),
-        "f" if abs(int(scale)) < 1000 else "",
-    )
-
-
-def _temporal(kind: str, unit: int, count: int) -> date | timedelta | str:
-    if kind == "Date":
-        return _EPOCH.date() + timedelta(count)
-    micros, nanos = divmod(count * unit, 1000)
-    span = timedelta(microseconds=micros)
-    if kind == "Duration" or (kind == "Time" and span.days):  # MySQL's TIME may exceed a day
-        return span
-    moment = _EPOCH + span if kind == "Timestamp" else (_EPOCH + span).time()
-    return f"{moment.isoformat(timespec='microseconds')}{nanos:03}" if nanos else moment.isoformat()
-
-
-def _unknown(what: str) -> NoReturn:
-    raise UnusableSchema(f"without a schema, its {what} is not known. {_SCHEMAS}")
-
-
-def _plain_decimal(value: Any) -> Any:
-    """One value in Base64 stops the source, since another may look like digits."""
-    is_number = not isinstance(value, str) or re.fullmatch(r"-?([\d.]+|NAN|\w*INFINITY)", value)
-    return value if is_number else _unknown("scale")
-
-
-_DECLARED: dict[str, Convert] = {  # without a schema, by the type of a class's field
-    "date": lambda value: _temporal("Date", 0, value) if type(value) is int else value,
-    "decimal": _plain_decimal,
-    **dict.fromkeys(
-        ("time", "duration"), lambda value: _unknown("unit") if type(value) is int else value
-    ),
-}
+    def _check_digits(self, column: str, text: str) -> None:
+        if "." in text and column not in self._long and Decimal(repr(float(text))) != Decimal(text):
+            self._long.add(column)
+            log.warning(
+                "%s: the decimal %r has more digits than the float that Python code gets for it. "
+                "To compute with all digits, declare a class with a Decimal field.",
+                *(self._url, column),
+            )

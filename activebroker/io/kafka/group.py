@@ -9,6 +9,7 @@ from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
+from activebroker.io.failures import ThreadGuard
 from activebroker.io.kafka.cluster import Cluster, Part, code_of, log, timed_out
 
 LAST_WAIT = 3.0  # seconds that `close` waits for the last offsets to be stored
@@ -40,7 +41,10 @@ class Group:
         self._unsent: dict[Part, int] = {}
         self._closed = False
         self._changed = threading.Condition()
-        self._thread = threading.Thread(target=self._run, name="activebroker group", daemon=True)
+        self.guard = ThreadGuard()
+        self._thread = threading.Thread(
+            target=self.guard.run, args=[self._run], name="activebroker group", daemon=True
+        )
         self._thread.start()
 
     def offsets(self, partitions: Iterable[Part]) -> dict[Part, int]:

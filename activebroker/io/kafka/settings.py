@@ -65,6 +65,7 @@ class SourceOptions(Options, kw_only=True, frozen=True):
     key_format: Literal["string", "avro", "registry"] = "string"
     tombstones: bool = True
     unwrap: Literal["debezium"] | None = None
+    op_field: Name | None = None
     topic_field: Name | None = None
     exclude: str | list[str] = []  # topics or patterns
 
@@ -138,6 +139,8 @@ def options_of(url: Url, kind: type[T]) -> T:
         and options.format != "json-schema"
     ):
         raise InvalidOption(f"{url}: `omit` is for JSON. Other values have their schema's fields.")
+    if url.options.get("op_field") and not url.options.get("unwrap"):
+        raise InvalidOption(f"{url}: `op_field` is for change events. Give unwrap=debezium.")
     if options.descriptor and url.options.get("unwrap"):
         raise InvalidOption(f"{url}: `unwrap` reads JSON and Avro. Remove `descriptor`.")
     return options

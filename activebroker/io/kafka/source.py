@@ -101,6 +101,7 @@ class KafkaSource(MeasurableSource):
         return [*self._names, *(news.partition for news in self._news if news.retired)]
 
     def read(self, timeout: float) -> Sequence[Records] | None:
+        self._group.guard.check()
         with self._cluster.explaining("read the topic"):
             if self._measurement is not None:  # first: all before these offsets is published
                 self._measurement.look(self._next, time.monotonic())

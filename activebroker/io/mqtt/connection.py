@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import msgspec
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
+from activebroker.io.failures import ThreadGuard
 from activebroker.io.mqtt import codes
 from activebroker.io.payload_options import PayloadOptions, check_protobuf
 from activebroker.io.tls import addresses, untrusted
@@ -61,6 +62,7 @@ class Connection:
         self.reason = codes.UNSPECIFIED  # why it has ended
         self._ended: str | None = None
         self._changed = threading.Condition()
+        self._guard = ThreadGuard()
         self._client = client = paho.Client(
             CallbackAPIVersion.VERSION2,
             client_id,
@@ -102,6 +104,7 @@ class Connection:
             raise untrusted(self.url, error) from None
         except OSError as error:
             raise ConnectionError(f"Cannot connect to {self.url.host}: {error}.") from None
+        vars(self._client)["loop_forever"] = self._loop  # paho has no hook for its thread's errors
         self._client.loop_start()
         try:
             reason = self.answer(0)
@@ -110,6 +113,11 @@ class Connection:
             raise ConnectionError(f"{error} It has not accepted the connection. {hint}") from None
         if reason.is_failure:
             raise self._refusal(reason)
+
+    def _loop(self, **options: Any) -> None:
+        del vars(self._client)["loop_forever"]
+        self._guard.run(self._client.loop_forever, **options)
+        self._end("has ended")
 
     def _refusal(self, reason: ReasonCode) -> Exception:
         text = f"{self.url.host} refuses the connection: {reason}."
@@ -161,6 +169,7 @@ class Connection:
         return self._ended is not None
 
     def check(self) -> None:
+        self._guard.check()
         if self._ended is not None:
             text = f"The connection to {self.url.host} {self._ended}."
             if self.reason in codes.UNSUPPORTED:
@@ -175,6 +184,8 @@ class Connection:
                 if not self._changed.wait_for(lambda: self._ended, 1.0):
                     stream.close()
         self._client.loop_stop()
+        if stream is not None:  # a thread that has crashed leaves it open
+            stream.close()
         # The client closes the rest of its sockets only when nothing refers to it.
         self._client.on_connect = self._client.on_disconnect = self._client.on_message = None
         self._client.on_subscribe = self._client.on_unsubscribe = self._client.on_publish = None

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, MissingExtra, with_extra
+from activebroker.io.failures import ThreadGuard
 from activebroker.io.payload_options import PayloadOptions, check_protobuf
 from activebroker.io.tls import addresses, untrusted
 from activebroker.io.url import Url
@@ -68,6 +69,7 @@ class Connection:
         self._receivers: dict[int, Receiver] = {}
         self._client: Client | None = None
         self._error: Exception | None = None
+        self._guard = ThreadGuard()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="nats", daemon=True)
         self._thread.start()
@@ -188,6 +190,7 @@ class Connection:
         self.changed.set()
 
     def check(self, *, denials: bool = True) -> None:
+        self._guard.check()
         if denials and self.denials:
             raise ConnectorFailed(
                 f"{self.url.host} reports a {self.denials[0]}. Check this user's permissions.",
@@ -210,7 +213,7 @@ class Connection:
 
     async def subscribe(self, subject: str, receiver: Receiver, queue: str = "") -> Subscription:
         subscription = await self.client.subscribe(subject, queue)
-        self._receivers[subscription._id] = receiver
+        self._receivers[subscription._id] = partial(self._guard.run, receiver)
         return subscription
 
     async def unsubscribe(self, subscription: Subscription) -> None:

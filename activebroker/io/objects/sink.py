@@ -80,7 +80,7 @@ class Prefix(Storage):
         try:
             with self._bucket.requesting(path):
                 mode: Any = {k: v for k, v in seen.items() if v} if seen else "create"
-                self._versions[key] = self._store.put(path, data, mode=mode)
+                self._versions[key] = self._bucket.put(path, data, mode=mode)
         except FileExistsError:
             text = "Another writer has taken over, or an answer was lost"
             raise BlockingIOError(errno.EAGAIN, text, self.name) from None
@@ -91,12 +91,12 @@ class Prefix(Storage):
         content.seek(0)
         with suppress(FileExistsError), self._bucket.requesting(path):
             if size <= PART:
-                self._store.put(path, content.read(), mode="overwrite" if overwrites else "create")
+                self._bucket.put(path, content.read(), mode="overwrite" if overwrites else "create")
                 return
             if overwrites or not self.has(key):
                 parts = iter(lambda: content.read(PART // 4), b"")
                 chunk = max(PART // 4, size // 9000)  # S3 takes 10,000 parts
-                self._store.put(path, parts, chunk_size=chunk, max_concurrency=2)
+                self._bucket.put(path, parts, 2 * chunk, chunk_size=chunk, max_concurrency=2)
                 return
         if not self.has(key):  # S3 also reports a conflict with a request that then fails
             raise BlockingIOError(errno.EAGAIN, "Another request was writing it", self.name + key)

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import configparser
 import errno
 import logging
-import os
 import re
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 from typing import Any, Literal
 
 import msgspec
@@ -20,12 +17,15 @@ from obstore import exceptions
 from obstore.store import AzureStore, GCSStore, S3Store
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption
+from activebroker.io.failures import catching_panics
+from activebroker.io.objects import aws
+from activebroker.io.objects.uplink import Uplink
 from activebroker.io.url import T, Url
 
 log = logging.getLogger(__name__)
 Store = S3Store | GCSStore | AzureStore
 _STORES: dict[str, Any] = {"s3": S3Store, "gs": GCSStore, "az": AzureStore}
-_KEYS = "access_key_id", "secret_access_key", "session_token"
+TIMEOUT = 60  # seconds that a server may send nothing
 _PASSED = "store."  # before the name of an option that obstore gets
 # Few, for calls to return soon: the runtime opens the connector again, with back-off.
 _RETRIES = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
@@ -54,7 +54,7 @@ class StoreOptions(msgspec.Struct, frozen=True):
 class Bucket:
     """The constructor does no I/O, and raises InvalidOption. Keys are from the bucket's root."""
 
-    def __init__(self, url: Url) -> None:
+    def __init__(self, url: Url, timeout: int = 0, uplink: Uplink | None = None) -> None:
         if not url.host or ":" in url.host or url.user is not None:
             raise InvalidOption(
                 f"Expected {url.scheme}://BUCKET/PREFIX, got {url}. Name a server with endpoint=, "
@@ -64,8 +64,10 @@ class Bucket:
             raise InvalidOption(f"{url!r}: a key cannot have //, /./, /../ or a control character.")
         own = {k: v for k, v in url.options.items() if k in StoreOptions.__struct_fields__}
         self.url, self._options = url, replace(url, options=own).settings(StoreOptions)
-        if not re.match(r"https?://[^/\s]\S*$|\$\{", self._options.endpoint or "${"):
+        if not re.match(aws.ENDPOINT + r"|\$\{", self._options.endpoint or "${"):
             raise InvalidOption(f"{url}: endpoint= must be a URL of http:// or https://.")
+        self.timeout, self.uplink = timeout or TIMEOUT, uplink or Uplink()
+        self._clients: dict[int, Store] = {}  # by timeout
 
     def settings(self, kind: type[T]) -> T:
         """The options that are not the store's. Raises InvalidOption."""
@@ -80,36 +82,42 @@ class Bucket:
         """What obstore needs besides the environment. Raises ConnectorFailed."""
         options, given = self._options, self.url.options.items()
         config = {k.removeprefix(_PASSED): str(v) for k, v in given if k.startswith(_PASSED)}
-        config |= {k: v for k in (*_KEYS, "region") if (v := getattr(options, k))}
+        config |= {k: v for k in (*aws.KEYS, "region") if (v := getattr(options, k))}
         if options.endpoint:
             config["base_url" if self.url.scheme == "gs" else "endpoint"] = options.endpoint
         if options.auth == "none":
             config["skip_signature"] = "true"
-        if self.url.scheme != "s3" or options.auth or "access_key_id" in config:
+        config = {k: v.strip() for k, v in config.items()}  # `echo` ends a secret with a newline
+        if self.url.scheme != "s3":
             return config
-        if options.profile or not os.environ.get("AWS_ACCESS_KEY_ID"):
-            config = _profile(options.profile or os.environ.get("AWS_PROFILE")) | config
-            if options.endpoint and "access_key_id" not in config:
-                raise ConnectorFailed(
-                    f"{self.url} has an endpoint but no keys. Give access_key_id= and "
-                    "secret_access_key=, auth=none for a public bucket, or auth=machine for the "
-                    "role of this machine in its cloud.",
-                    cause="login_refused",
-                )
-        return config
+        return aws.resolved(self.url, config, options.profile, options.auth)
 
-    def connect(self, timeout: str = "60s") -> Store:
-        """Sends no request. Raises ConnectorFailed."""
-        endpoint = self._options.endpoint or os.environ.get("AWS_ENDPOINT_URL", "")
-        client = {"allow_http": endpoint.startswith("http:"), "timeout": timeout}
+    def connect(self) -> Store:
+        """Resolve the keys again, and return a client. Sends no request. Raises ConnectorFailed."""
+        self._config, self._clients = self.config(), {}
+        return self._client(self.timeout)
+
+    def put(self, key: str, data: Any, in_flight: int | None = None, **options: Any) -> Any:
+        """Call obstore's `put` with time for the bytes that are `in_flight` at once, by default
+        all. Use it after `connect`, and within `requesting`."""
+        size = len(data) if in_flight is None else in_flight
+        with self.uplink.sending(size, self.timeout) as seconds:
+            return self._client(seconds).put(key, data, **options)
+
+    @catching_panics()
+    def _client(self, timeout: int) -> Store:
+        if (known := self._clients.get(timeout)) is not None:
+            return known
+        endpoint = self._options.endpoint or self._config.get("endpoint", "")
+        client = {"allow_http": endpoint.startswith("http:"), **timeouts(timeout)}
         try:
             store: Store = _STORES[self.url.scheme](
-                self.url.host, config=self.config(), client_options=client, retry_config=_RETRIES
+                self.url.host, config=self._config, client_options=client, retry_config=_RETRIES
             )
         except (exceptions.BaseError, ValueError) as error:
             text = f"{self.url}: {self._reason(error)}. Correct its options."
             raise ConnectorFailed(text, cause="invalid") from None
-        return store
+        return self._clients.setdefault(timeout, store)
 
     def check_conditions(self, store: Store, folder: str) -> None:
         """Warn if the server takes a PUT whose condition fails, as some imitations of S3 do."""
@@ -132,7 +140,8 @@ class Bucket:
         FileExistsError if a condition fails, and else ConnectionError. Each OSError has a number,
         by which readers tell it from damaged content."""
         try:
-            yield
+            with catching_panics():
+                yield
         except (exceptions.BaseError, OSError) as error:
             text = f"{self.shown(key)}: {self._reason(error)}"
             for pattern, (cause, remedy) in _LASTING.items():
@@ -151,22 +160,7 @@ class Bucket:
         return self.url.scrubbed(said or re.sub(r"\?\S+", "", text))[:500].rstrip(".: ")
 
 
-def _profile(name: str | None) -> dict[str, str]:
-    """The keys and region in the files of AWS's tools, which obstore does not read."""
-    files = configparser.ConfigParser(interpolation=None, strict=False)
-    for kind, file in (("CONFIG", "config"), ("SHARED_CREDENTIALS", "credentials")):
-        path = Path(os.environ.get(f"AWS_{kind}_FILE", f"~/.aws/{file}")).expanduser()
-        try:
-            files.read(path)
-        except configparser.Error:  # its text quotes the line
-            raise ConnectorFailed(f"{path} is malformed: correct it.", cause="invalid") from None
-    sections = (files[each] for each in (f"profile {name}", name or "default") if each in files)
-    found = {k.removeprefix("aws_"): v for each in sections for k, v in each.items()}
-    if "role_arn" in found or ("access_key_id" not in found and (name or "sso_role_name" in found)):
-        raise ConnectorFailed(
-            f"The AWS profile {name or 'default'} has no keys of its own. For SSO or a role, set "
-            "the variables that `aws configure export-credentials --format env` prints.",
-            cause="login_refused",
-        )
-    has_region = os.environ.keys() & {"AWS_REGION", "AWS_DEFAULT_REGION"}
-    return {k: v for k, v in found.items() if k in _KEYS or (k == "region" and not has_region)}
+def timeouts(seconds: int) -> dict[str, str]:
+    """Client options that limit the wait for an answer and for each of its parts, so a download
+    continues while bytes arrive. The limit of the whole request cannot be turned off."""
+    return {"read_timeout": f"{seconds}s", "timeout": "7d"}

@@ -12,10 +12,11 @@ from typing import Any
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, LogUnavailable
 from activebroker.io.objects.store import Bucket, Store, StoreOptions
+from activebroker.io.objects.uplink import Uplink
 from activebroker.io.url import Url
 
 # Suppliers wait for an answer that never comes, so a small request is given up early.
-SMALL, SHORT, LONG = 256 << 10, "10s", "60s"
+SMALL, SHORT, LONG = 256 << 10, 10, 60  # bytes; seconds
 # Google and R2 take one write a second to an object, which outlasts the client's own retries.
 _PAUSES = 0.5, 0.5, 1.0  # seconds
 
@@ -25,7 +26,8 @@ class BucketStore:
         Bucket(url).settings(StoreOptions)  # refuses unknown options
         self._url = replace(url, path=url.path.rstrip("/"))
         self._prefix = f"{self._url.path}/".lstrip("/")
-        self._clients: dict[str, tuple[Bucket, Store]] = {}  # by timeout
+        self._clients: dict[int, tuple[Bucket, Store]] = {}  # by timeout
+        self._uplink = Uplink()
 
     def __str__(self) -> str:
         return str(self._url)
@@ -34,7 +36,7 @@ class BucketStore:
         if end is not None and end <= start:
             return b""
         span: Any = {"range": (start, end) if end else {"offset": start}} if start or end else {}
-        with self._requesting(key, end is not None and end - start <= SMALL) as (store, path):
+        with self._requesting(key, end is not None and end - start <= SMALL) as (_, store, path):
             try:
                 return bytes(store.get(path, options=span).bytes())
             except Exception as error:
@@ -43,11 +45,11 @@ class BucketStore:
                 raise
 
     def put(self, key: str, data: bytes) -> None:
-        with self._requesting(key, len(data) <= SMALL) as (store, path):
-            store.put(path, data, use_multipart=False)
+        with self._requesting(key, len(data) <= SMALL) as (bucket, _, path):
+            bucket.put(path, data, use_multipart=False)
 
     def current(self, key: str) -> tuple[bytes, str]:
-        with self._requesting(key) as (store, path):
+        with self._requesting(key) as (_, store, path):
             tag = self._tag((answer := store.get(path)).meta)
             return bytes(answer.bytes()), tag
 
@@ -55,8 +57,8 @@ class BucketStore:
         mode: Any = "create" if tag is None else {"e_tag": tag, "version": tag}
         # S3's 409 asks for another attempt; Azure's means that the object exists.
         busy = "code: (409|429)" if self._url.scheme == "s3" else "code: 429"
-        with self._requesting(key) as (store, path):
-            put = partial(store.put, path, data, mode=mode, use_multipart=False)
+        with self._requesting(key) as (bucket, _, path):
+            put = partial(bucket.put, path, data, mode=mode, use_multipart=False)
             for pause in _PAUSES:
                 try:
                     return self._tag(put())
@@ -68,29 +70,29 @@ class BucketStore:
 
     def delete(self, keys: Sequence[str]) -> None:
         try:
-            with self._requesting("", len(keys) < 100) as (store, prefix):
+            with self._requesting("", len(keys) < 100) as (_, store, prefix):
                 store.delete([prefix + key for key in keys])
         except FileNotFoundError:  # Google's and Azure's clients stop at a missing object
             for key in keys:
-                with suppress(FileNotFoundError), self._requesting(key) as (store, path):
+                with suppress(FileNotFoundError), self._requesting(key) as (_, store, path):
                     store.delete(path)
 
     def keys(self, folder: str) -> list[str]:
-        with self._requesting(folder) as (store, path):
+        with self._requesting(folder) as (_, store, path):
             return sorted(e["path"].removeprefix(self._prefix) for e in store.list(path).collect())
 
     def _tag(self, answer: Any) -> str:
         return str(answer["version" if self._url.scheme == "gs" else "e_tag"])
 
     @contextmanager
-    def _requesting(self, key: str, is_small: bool = True) -> Iterator[tuple[Store, str]]:
+    def _requesting(self, key: str, is_small: bool = True) -> Iterator[tuple[Bucket, Store, str]]:
         timeout = SHORT if is_small else LONG
         try:
             if (client := self._clients.get(timeout)) is None:
-                bucket = Bucket(self._url.expanded())
-                client = self._clients[timeout] = bucket, bucket.connect(timeout)
+                bucket = Bucket(self._url.expanded(), timeout, self._uplink)
+                client = self._clients[timeout] = bucket, bucket.connect()
             with client[0].requesting(path := self._prefix + key):
-                yield client[1], path
+                yield *client, path
         except (ConnectorFailed, InvalidOption, ConnectionError) as error:
             self._clients.clear()  # the profile may have new keys by the next attempt
             if isinstance(error, ConnectorFailed | InvalidOption):

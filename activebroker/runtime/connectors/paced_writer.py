@@ -11,6 +11,7 @@ from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.events import Batch
 from activebroker.filters import RunResult
 from activebroker.filters.call_options import Offer, Uptake
+from activebroker.io.failures import catching_panics
 from activebroker.io.paced_sink import Backlog, PacedSink
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.stage.pace import WORK_SECONDS
@@ -74,7 +75,8 @@ class PacedWriter(SinkWriter):
     ) -> tuple[int, list[tuple[int, str]]]:
         """Returns `sent` and `refused` with what this step adds."""
         try:
-            events, new, error = sink.send(backlog, WORK_SECONDS, is_replay)
+            with catching_panics():
+                events, new, error = sink.send(backlog, WORK_SECONDS, is_replay)
         except Exception as unexpected:  # noqa: BLE001 - it must not cost the events
             self.target.failed(unexpected)
             self._is_open = False

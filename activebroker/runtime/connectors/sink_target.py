@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from activebroker.events import Batch, EventType
 from activebroker.io import Context, Sink, Url
 from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
+from activebroker.io.failures import catching_panics
 from activebroker.io.schemes import SINKS, sink_at
 from activebroker.io.url import POSTGRESQL
 from activebroker.node.inputs import Input
@@ -61,6 +62,7 @@ class SinkTarget:
         self._had_tombstone = False
         self._monitor.works("starting" if opens else "waiting")
 
+    @catching_panics()
     def open(self) -> bytes | None:
         if self._sink is None:
             given = unpack(self._spec, SINKS)[1] or OWN.get(self._key)
@@ -72,6 +74,7 @@ class SinkTarget:
         self._monitor.set(guarantee=self.opened.guarantee)
         return mark
 
+    @catching_panics()
     def write(self, batch: Batch) -> Sequence[tuple[int, str]]:
         self.warn_of_tombstones(batch)
         return self.opened.write(batch) or ()
@@ -89,9 +92,11 @@ class SinkTarget:
                     self._spec.url,
                 )
 
+    @catching_panics()
     def commit(self, mark: bytes) -> None:
         self.opened.commit(mark)
 
+    @catching_panics()
     def finish(self) -> None:
         self.opened.finish()
         self._shut()  # whoever waits for it may use the output next
