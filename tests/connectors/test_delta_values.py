@@ -110,9 +110,10 @@ def test_a_class_need_not_have_a_generated_column(tmp_path):
     assert [(row["day"], row["new"]) for row in rows(tmp_path)] == [(date(2026, 1, 5), ["a"])]
 
 
-def test_an_expression_that_deltalake_lacks_fails_the_sink(tmp_path):
-    generated(tmp_path, "only_in_spark(at)")
-    with pytest.raises(ConnectorFailed, match="only_in_spark"):
+@pytest.mark.parametrize("function", ["only_in_spark", "DATE_FORMAT"])
+def test_an_expression_that_deltalake_lacks_fails_the_sink(function, tmp_path):
+    generated(tmp_path, f"{function}(at, 'yyyy-MM-dd')")
+    with pytest.raises(ConnectorFailed, match=function):
         Appending(tmp_path, cls=ab.Json).commit({"at": "2026-01-05"})
 
 

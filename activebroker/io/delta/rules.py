@@ -10,13 +10,18 @@ from typing import Any
 import pyarrow as pa
 from deltalake import DeltaTable, Schema, write_deltalake
 
+from activebroker.core.errors import ConnectorFailed
+
+_EXPRESSION = b"delta.generationExpression"
 _CHECK = "delta.constraints."
 # deltalake has few classes of errors, so their text decides.
 _OF_A_ROW = re.compile("Invalid data found|Cast error|Parser error|Divide by zero|[Oo]verflow")
+# deltalake expects the patterns of strftime, and would store Spark's 'yyyy-MM' as that string.
+_SPARK_PATTERN = re.compile(rb"(?i)\b(date_format|to_char)\s*\([^%]*$")
 
 
 def is_generated(field: pa.Field) -> bool:
-    return b"delta.generationExpression" in (field.metadata or ())
+    return _EXPRESSION in (field.metadata or ())
 
 
 class Rules:
@@ -25,6 +30,13 @@ class Rules:
     def __init__(self, schema: pa.Schema, properties: dict[str, str]) -> None:
         self._checks = {k[len(_CHECK) :]: v for k, v in properties.items() if k.startswith(_CHECK)}
         self._generated = [field.name for field in schema if is_generated(field)]
+        for name in self._generated:
+            if _SPARK_PATTERN.search(expression := schema.field(name).metadata[_EXPRESSION]):
+                raise ConnectorFailed(
+                    f"deltalake cannot compute the column {name!r}, {expression.decode()}. Use a "
+                    "table in which it is an ordinary column, and set it with a map.",
+                    cause="cannot_write",
+                )
         self._has_any = bool(self._checks or self._generated) or any(
             "not null" in str(field.type) or b"delta.invariants" in (field.metadata or ())
             for field in schema
