@@ -249,7 +249,7 @@ class _Follower(Closeable):
                 if restless % 20 == 0:  # a file that grows all the time is read too
                     table._refresh()
                     reported = ""
-            except Exception as error:  # noqa: BLE001 - whatever a file or a fabric does
+            except BaseException as error:  # noqa: BLE001 - whatever a file or a fabric does
                 if reported != (reported := str(error)) and not self._closed.is_set():
                     log.warning("table %r keeps its earlier rows: %s", table.name, error)
 
