@@ -196,7 +196,7 @@ def test_only_the_deadly_events_are_lost(bench, filter, author):
     assert stage.run(1) == [21]
     assert stage.run(1, DEADLY, 1, DEADLY, *[0] * 20)[:3] == [22, 23, 23]
     assert stage.lost == [(22, "FilterCrashed"), (24, "FilterCrashed")]
-    assert [row.contents()[0].n for row, _ in stage.result.rows] == [DEADLY] * 2
+    assert [batch.contents()[row].n for batch, row in stage.result.rows] == [DEADLY] * 2
     stage.kill()
     assert stage.run(1) == [24] and not stage.lost
 
