@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import threading
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 
@@ -52,9 +51,7 @@ def catching_panics(*passing: type[BaseException]) -> Iterator[None]:
     try:
         yield
     except BaseException as error:
-        is_main = threading.current_thread() is threading.main_thread()
-        is_ctrl_c = is_main and isinstance(error, KeyboardInterrupt)
-        if is_ctrl_c or isinstance(error, (Exception, GeneratorExit, *passing)):
+        if isinstance(error, (Exception, GeneratorExit, *passing)):
             raise
         raise _crashed(error_line(error)) from error
 

@@ -66,7 +66,13 @@ def assert_crashed(handle):
 
 
 @pytest.mark.parametrize(
-    ("at", "error"), [("open", Panic), ("read", SystemExit), ("read", asyncio.CancelledError)]
+    ("at", "error"),
+    [
+        ("open", Panic),
+        ("read", SystemExit),
+        ("read", KeyboardInterrupt),
+        ("read", asyncio.CancelledError),
+    ],
 )
 def test_a_source_fails_and_resumes(channel, at, error):
     source, got = CrashingSource(), []

@@ -57,7 +57,8 @@ class _Outdated(Exception):
 class Reader:
     """`run` is for one thread; the other methods are for that of the node."""
 
-    def __init__(self, order: StartSource, host: Host) -> None:
+    def __init__(self, order: StartSource, host: Host, *, has_thread: bool = False) -> None:
+        self._passing = () if has_thread else (KeyboardInterrupt,)  # Ctrl-C ends a simulation
         self._order = order
         self._host = host
         self._monitor = Monitor(order.spec, host.post, host.now, order.run)
@@ -115,7 +116,7 @@ class Reader:
             yield from self._until_done()
         self._is_stopping = True
         # The next start repeats what is not committed.
-        with suppress(Exception), catching_panics():
+        with suppress(Exception), catching_panics(*self._passing):
             yield from self._stop()
         self._shut()
         self.suppliers.drop()
@@ -143,7 +144,7 @@ class Reader:
         """Read until the source has finished or failed, and store that."""
         suppliers = self.suppliers
         try:
-            with catching_panics(_Interrupted):
+            with catching_panics(_Interrupted, *self._passing):
                 yield from self._read((yield from self._open()))
                 yield from suppliers.end(() if self._order.keep else list(suppliers.partitions))
             outcome = replace(self._monitor.activity, state="finished", error="", cause="")

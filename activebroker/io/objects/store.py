@@ -104,7 +104,7 @@ class Bucket:
         with self.uplink.sending(size, self.timeout) as seconds:
             return self._client(seconds).put(key, data, **options)
 
-    @catching_panics()
+    @catching_panics(KeyboardInterrupt)
     def _client(self, timeout: int) -> Store:
         if (known := self._clients.get(timeout)) is not None:
             return known
@@ -140,7 +140,7 @@ class Bucket:
         FileExistsError if a condition fails, and else ConnectionError. Each OSError has a number,
         by which readers tell it from damaged content."""
         try:
-            with catching_panics():
+            with catching_panics(KeyboardInterrupt):
                 yield
         except (exceptions.BaseError, OSError) as error:
             text = f"{self.shown(key)}: {self._reason(error)}"

@@ -49,7 +49,7 @@ class SourceThreads(Readers):
 
     def _started(self, order: StartSource) -> Reader:
         host = _Host(self._driver, self._key, order)
-        reader = Reader(order, host)
+        reader = Reader(order, host, has_thread=True)
         thread = threading.Thread(target=host.run, args=[reader], name="activebroker source")
         thread.daemon = True
         thread.start()
