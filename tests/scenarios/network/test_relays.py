@@ -395,3 +395,27 @@ def test_a_supplier_ends_when_its_relay_has_no_place(
     assert source.supply.closed is False and relays(scene) == []
     scene.finish(sink)
     assert sink.traces == ["0"]
+
+
+# --- a slow filter behind a relay -----------------------------------------------------------------
+
+
+def test_an_offloaded_supplier_keeps_pace_with_others_while_a_filter_has_a_backlog() -> None:
+    """Otherwise it would hold the watermarks of the channel's other filters."""
+    scene = Scene(cost=0.1)
+    offloaded, direct = scene.supplier("east", "A"), scene.supplier("hub", "B")
+    scene.net.slow.add(slow := scene.derive(Count, "dallas"))
+    counted, plain = scene.subscribe("west", slow), scene.subscribe("west", "x")
+    for round in range(20):
+        if round == 10:
+            scene.offload(offloaded, "atlanta")
+        for source in (offloaded, direct):
+            source.publish(*[0] * 10, blob=100)
+        scene.net.run_for(0.2)
+    scene.net.run_for(1.0)
+    assert len(counted.traces) < 100
+    assert plain.of("A") == plain.of("B") == numbers(200)
+    scene.offload(offloaded, "supplier")
+    scene.net.run_for(45.0)
+    scene.finish(counted, plain)
+    assert len(counted.of("A")) == len(counted.of("B")) >= 200

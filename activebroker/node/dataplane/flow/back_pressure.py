@@ -125,7 +125,9 @@ class FlowControl:
         return max(FIRST_CREDIT_BYTES, FLOW_CREDIT_BYTES - known.retained_bytes)
 
     def is_elastic(self, spec: FlowSpec) -> bool:
-        return self.supplier is None and feeds_stage(spec)
+        """A relay has its supplier's credit. With less, that supplier would fall behind the others
+        at all subscribers while one filter has a backlog, and would hold their watermarks."""
+        return self.supplier is None and spec.supplier is None and feeds_stage(spec)
 
     def _measure_room(self, nbytes: int) -> None:
         """A batch of so many bytes has been emitted."""

@@ -5,8 +5,8 @@ back in steps that are bounded in time, with the size of batch that the receiver
 step. So the sender's other subscribers continue evenly, at the pace of the slowest.
 
 Between two stages the window is *elastic*: it holds about a second of the receiver's work, as with
-Flink's buffer debloating. The sender's checkpoints wait for all that is in it. Other windows stay
-at `FLOW_CREDIT_BYTES`, and absorb bursts.
+Flink's buffer debloating. The sender's checkpoints wait for all that is in it. Other windows,
+including a relay's, stay at `FLOW_CREDIT_BYTES`, and absorb bursts.
 """
 
 from __future__ import annotations
