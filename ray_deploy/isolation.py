@@ -46,6 +46,8 @@ def isolated() -> Iterator[None]:
     with (
         # Without "clusters", as on macOS by default, a node's address is that of loopback.
         environment(RAY_USAGE_STATS_ENABLED="0", RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0"),
+        # At Ray's nice 15, brokers starve beside a busy program, and are declared dead.
+        environment(RAY_worker_niceness=os.environ.get("RAY_worker_niceness", "0")),  # noqa: SIM112
         patch.object(ray_constants, "ENABLE_RAY_CLUSTER", False),
         patch.object(Node, "start_api_server", lambda *_, **__: None),
         patch.object(tpu, "_get_tpu_metadata", lambda *_, **__: None),
