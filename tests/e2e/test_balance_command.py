@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import signal
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 
@@ -35,7 +34,6 @@ class Planned:
 @pytest.fixture
 def fabric() -> Iterator[ab.Fabric]:
     """With two brokers that listen."""
-    handler = signal.getsignal(signal.SIGTERM)
     key = ab.generate_key()
     atlanta = serve("atlanta", "tcp://127.0.0.1:*", key)
     address = atlanta.transport.address
@@ -48,7 +46,6 @@ def fabric() -> Iterator[ab.Fabric]:
     finally:
         dallas.stop()
         atlanta.stop()
-        signal.signal(signal.SIGTERM, handler)
 
 
 def test_each_move_is_shown_with_its_reason(
@@ -98,8 +95,6 @@ def test_each_move_is_shown_with_its_reason(
     ],
 )
 def test_numbers_that_make_no_sense(options: list[str], message: str) -> None:
-    handler = signal.getsignal(signal.SIGTERM)
     result = CliRunner().invoke(app, ["balance", "tcp://127.0.0.1:1", *options])
-    signal.signal(signal.SIGTERM, handler)
     assert result.exit_code == 2
     assert message in result.output

@@ -193,8 +193,8 @@ def test_the_end_of_a_token_ends_its_processes_and_filters(setting, quotes, why,
     assert refused.value.cause == why
     (row,) = [each for each in setting.owner.members() if each["name"] == why]
     assert (row["state"], row["processes"]) == (why, [])
-    (entry,) = [each for each in setting.owner.audit() if each["action"] == why]
-    assert entry["subject"] == why and abs(entry["time"] - time.time()) < 120
+    (entry,) = [each for each in setting.owner.audit() if each["action"] == each["subject"] == why]
+    assert abs(entry["time"] - time.time()) < 120
     setting.connect(setting.owner.invite(why, role="consumer", channels="quotes.*"))
     with pytest.raises(AccessDenied, match="does not know this token"):
         setting.connect(token)

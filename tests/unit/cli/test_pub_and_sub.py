@@ -27,10 +27,8 @@ class Order:
 
 @pytest.fixture(scope="module")
 def fabric():
-    before = signal.getsignal(signal.SIGTERM)
     with shell("atlanta") as fabric:
         yield fabric
-    signal.signal(signal.SIGTERM, before)
 
 
 def logged(fabric, name, type, folder):
