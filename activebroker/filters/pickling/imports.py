@@ -100,15 +100,16 @@ def statements(code: CodeType) -> Iterator[Statement]:
         for step, after in pairwise(steps)
         if step.opname == "PUSH_EXC_INFO"
         if after.opname == "POP_TOP" or not _CATCHING.isdisjoint(code.co_names)
+        if after.opname != "WITH_EXCEPT_START" or "suppress" in code.co_names
     }
     entries = bytecode.exception_entries  # type: ignore[attr-defined]
-    guarded = [range(entry.start, entry.end) for entry in entries if entry.target in handlers]
+    # The body of a `try`, and its handler, which may import a substitute.
+    guarded = [range(e.start, e.end) for e in entries if handlers & {e.target, e.start}]
     leading = True
     for at, step in enumerate(steps):
         leading &= step.opcode not in dis.hasjrel and not step.opname.startswith("CALL")
         if step.opname == "IMPORT_NAME":
-            is_fallback = any(start < step.offset for start in handlers)
-            optional = is_fallback or any(step.offset in span for span in guarded)
+            optional = any(step.offset in span for span in guarded)
             level, names = steps[at - 2].argval, steps[at - 1].argval or ()
             yield Statement(step.argval, level, names, leading, optional)
 
@@ -125,15 +126,24 @@ class Code(NamedTuple):
 
 
 def imports_of(functions: Sequence[Code]) -> Imports:
-    """What these functions import, directly or through the user's modules."""
+    """What these functions import, directly or through the user's modules.
+
+    Raises SyntaxError, and ImportError for two modules of one name.
+    """
     if not any(_imports(code) for unit in functions for code in nested(unit.code)):
         return Imports()
     sources: dict[str, Source] = {}
+    asked: set[tuple[str, Find]] = set()
     pending = list(functions)
     found: list[tuple[Code, str, Statement]] = []
 
     def add(name: str, find: Find, is_entry: bool) -> None:
-        if name not in sources and (source := find(name)) is not None:
+        if (name, find) in asked:
+            return
+        asked.add((name, find))
+        if (source := find(name)) is not None:
+            if (other := sources.get(name, source)) != source:
+                raise ImportError(f"{name} means both {other.file} and {source.file}; rename one")
             sources[name] = source
             package = name if source.is_package else name.rpartition(".")[0]
             pending.append(Code(compiled(source)[0], package, find, is_entry))

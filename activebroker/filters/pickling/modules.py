@@ -21,7 +21,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from activebroker.filters.pickling.imports import Find, Imports, location_of, own_source
+from activebroker.filters.pickling.imports import Find, Imports, Source, location_of, own_source
 
 _MARK = "@"  # in the names of these modules, so that no import statement can mean one
 _numbers = itertools.count(1)
@@ -42,6 +42,9 @@ class Modules:
         self._running: dict[str, ModuleType] = {}
         self._ready: dict[str, ModuleType] = {}
         self._lock = threading.RLock()
+
+    def source_of(self, name: str) -> Source | None:
+        return self.imports.sources.get(name)
 
     def check_required(self) -> None:
         """Raise ModuleNotFoundError if every event would. This imports nothing, and so is fast."""
@@ -168,9 +171,9 @@ class _Names(UserDict[str, Any]):
 
 
 def finder_of(function: FunctionType) -> Find:
-    """Finds the modules that a function imports: those that came with it, if it was shipped."""
+    """Finds the modules that a function imports: it may be shipped, or of a folder of rules."""
     owner = getattr(function.__builtins__.get("__import__"), "__self__", None)
-    return owner.imports.sources.get if isinstance(owner, Modules) else own_source
+    return getattr(owner, "source_of", own_source)
 
 
 def _member(module: ModuleType | None, qualname: str) -> Any:

@@ -8,7 +8,6 @@ have a `helpers`, a second load reads the files again, and the program can impor
 from __future__ import annotations
 
 import builtins
-import dis
 import importlib
 import importlib.util
 import itertools
@@ -18,11 +17,12 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType, TracebackType
+from types import FunctionType, ModuleType, TracebackType
 from typing import Any
 
 import cloudpickle
 
+from activebroker.filters.pickling.imports import Source, nested, own_source, statements
 from predicate_extract.scan.places import is_standard, module_at, package_at, place_of
 
 _MARK = "#"  # in the names of these modules, so that no import statement can mean one
@@ -57,12 +57,24 @@ class Importer:
         return self._modules[place]
 
     def late_imports(self, function: FunctionType) -> Iterator[str]:
-        """The helper modules that a function of these files imports only when it is called."""
+        """The helper modules that a function of these files imports only when it is called, and
+        that cannot be shipped: their names mean other files, or none, to rules in other folders."""
         if function.__globals__.get("__builtins__") is self._builtins:
             file = Path(function.__code__.co_filename)
-            for name, level in _imports(function.__code__):
-                if level or self._place(name, level, file) is not None:
-                    yield "." * level + name
+            for code in nested(function.__code__):
+                for name, level, *_ in statements(code):
+                    if level or self._place(name, 0, file) != self._under_roots(name):
+                        yield "." * level + name
+
+    def source_of(self, name: str) -> Source | None:
+        """The source of a module that a function of these files imports when it is called."""
+        if (place := self._under_roots(name)) is None:
+            return own_source(name)
+        text = "" if place.is_dir() else importlib.util.decode_source(place.read_bytes())
+        return Source(str(place), text, place.is_dir() or place.name == "__init__.py")
+
+    def _under_roots(self, name: str) -> Path | None:
+        return self._place(name, 0, self._roots[0] / "rule.py")
 
     def _run(self, file: Path, module: ModuleType) -> None:
         names = vars(module)
@@ -155,15 +167,3 @@ def _imported_from(roots: Sequence[Path]) -> dict[Path, ModuleType]:
                 if any(map(path.is_relative_to, roots)):
                     found[path] = module
     return found
-
-
-def _imports(code: CodeType) -> Iterator[tuple[str, int]]:
-    """The name and the level of each import in some code, and in the functions inside it."""
-    if dis.opmap["IMPORT_NAME"] in code.co_code[::2]:
-        steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
-        for number, step in enumerate(steps):
-            if step.opname == "IMPORT_NAME":
-                yield step.argval, steps[number - 2].argval
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _imports(constant)

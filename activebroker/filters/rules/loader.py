@@ -226,7 +226,7 @@ def _usable(module: ModuleType, name: str, importer: importing.Importer) -> Any:
             raise InvalidFilter(
                 f"{name} cannot be shipped: {function.__qualname__} imports {helper} when it is "
                 "called, and a broker does not have that. Import it at the top of "
-                f"{function.__code__.co_filename}."
+                f"{function.__code__.co_filename}, or by its full name from the folder of rules."
             )
     return found
 

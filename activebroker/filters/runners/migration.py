@@ -23,11 +23,11 @@ from activebroker.filters.attributes import note_start, state_of
 from activebroker.filters.filter import CURRENT, FIFOFilter
 from activebroker.filters.pickling import pickler
 from activebroker.filters.pickling.identity import is_equal
+from activebroker.filters.runners.instance_setup import Setup, setup_of
 from activebroker.filters.shipping.lineage import Attributes, Lineage
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.format import dumps, loads
-from activebroker.filters.state.setup import Setup, setup_of
 from activebroker.filters.statedict import StateDict
 
 log = logging.getLogger(__name__)

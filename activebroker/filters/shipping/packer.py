@@ -114,9 +114,9 @@ def pack(
             given = args, compared_attributes(instance)
             digest, text = identity(spec.code[:3]), text_digest(cls, *given)
             former = former_identity(spec.code[:3])
-    except SyntaxError as error:
+    except (SyntaxError, ImportError) as error:
         raise InvalidFilter(
-            f"Filter {spec.name} imports a module with an error: {error}"
+            f"Filter {spec.name} imports a module that cannot be shipped: {error}"
         ) from error
     except Exception as error:
         raise FilterNotPicklable(

@@ -16,7 +16,7 @@ from activebroker.filters.pickling.imports import Imports, imports_after
 from activebroker.filters.pickling.pickler import shipped_in
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.signed_envelope import Envelope
-from activebroker.filters.state.variables import changed_by, changed_in
+from activebroker.filters.variables import changed_by, changed_in
 from predicate_extract.shapes import is_closed
 
 log = logging.getLogger(__name__)

@@ -36,8 +36,8 @@ from activebroker.filters.shipping.each import Each, only_selects
 from activebroker.filters.shipping.event_time import tracking_of
 from activebroker.filters.state.blocks import WRITING, set_to
 from activebroker.filters.state.format import dumps, loads, untagged
-from activebroker.filters.state.variables import Globals
 from activebroker.filters.tables.binding import timed
+from activebroker.filters.variables import Globals
 from activebroker.matching import profile
 from activebroker.matching.each.output import Row, in_order, rows_of
 from activebroker.matching.each.rules import (

@@ -9,7 +9,7 @@ import pytest
 import activebroker as ab
 from activebroker.filters.pickling.pickler import shipped_in
 from activebroker.filters.state.format import dumps
-from activebroker.filters.state.variables import Globals, changed_by
+from activebroker.filters.variables import Globals, changed_by
 
 
 class Tally:

@@ -146,6 +146,16 @@ def test_a_module_is_part_of_the_version_without_its_comments(tmp_path):
     assert [each.is_same(versions[0]) for each in versions] == [True, True, False, True]
 
 
+def test_a_helper_in_a_folder_of_rules_is_shipped(fabric, tmp_path):
+    rule = "def rule(event):\n from shop.rates import RATE\n return event['n'] > RATE"
+    logs = fabric.channel("logs", ab.Json)
+    with project(tmp_path, rules__aws__large=rule, rules__shop__rates="RATE = 2"):
+        alerts = logs.derive_each(ab.load_rules(tmp_path / "rules"), at="atlanta")
+    with alerts.subscribe(timeout=30) as events, logs.supplier() as gate:
+        gate.publish_batch([{"n": 2}, {"n": 3}])
+        assert next(iter(events)).content.content == {"n": 3}
+
+
 def test_a_module_with_a_syntax_error_is_refused(tmp_path):
     refused = pytest.raises(ab.errors.InvalidFilter, match=r"shop_rates\.py, line 1")
     with project(tmp_path, shop_rates="RATE ="), refused:
@@ -179,7 +189,9 @@ class Importing(ab.FIFOFilter):
             import optional
         except ImportError:
             import fallback as optional
-        self.forward(optional)
+        import after
+
+        self.forward((optional, after))
 
     def helper(self):
         import winreg  # noqa: F401
@@ -199,7 +211,7 @@ async def awaited(_):
 
 def test_other_modules_are_told_apart_by_how_surely_they_are_needed():
     found = imports_after(packed(Importing).body)
-    assert (found.required, found.possible) == (("always",), ("always.inner", "sometimes"))
+    assert (found.required, found.possible) == (("always",), ("after", "always.inner", "sometimes"))
     assert imports_after(packed(awaited).body).required == ("always",)
 
 
