@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 from activebroker.core.errors import FilterWarning, InvalidFilter
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.log_types import with_log_types
-from activebroker.filters.pickling.pickler import functions_in
+from activebroker.filters.pickling.imports import nested, statements
+from activebroker.filters.pickling.pickler import dump_code, functions_in
 from activebroker.filters.rules import importer as importing
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.validation import check_constructor, check_function
@@ -216,6 +217,10 @@ def _usable(module: ModuleType, name: str, importer: importing.Importer) -> Any:
         check_constructor(spec.cls, spec.args)
     try:
         functions = functions_in(found)
+        if any(any(statements(code)) for each in functions for code in nested(each.__code__)):
+            dump_code(found)  # which compiles the helpers that it imports late
+    except SyntaxError as error:
+        raise InvalidFilter(f"{name} imports a helper that does not compile: {error}.") from error
     except Exception as error:
         raise InvalidFilter(
             f"{name} cannot be shipped: {error}. Create such objects where the filter runs; of a "

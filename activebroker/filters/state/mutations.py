@@ -48,8 +48,11 @@ def uses_in(code: CodeType) -> frozenset[Use]:
                 path.append(steps[after].argval)
                 after += 1
             last = steps[after - 1] if path[1:] else step
+            if isinstance(step.argval, tuple) and last is step:
+                path = [step.argval[0]]  # whose position it has
             rest = [e for e in chains[_start(last)] if e.offset > last.offset]
             stores = [e for e in (last, *rest) if _is_store(e)]
+            stores = [e for e in stores if e is last or not e.opname.endswith(_VARIABLES)]
             is_global = "GLOBAL" in step.opname
             if any(e.argval == path[-1] for e in stores):
                 uses.add(Use(is_global, tuple(path), "assigns"))

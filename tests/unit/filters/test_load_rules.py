@@ -167,7 +167,11 @@ def test_an_attribute_that_a_helper_sets_is_no_constant(tmp_path: Path) -> None:
         ("def rule(event, context):\n    return True", "bad", "context"),
         ("def rule(event):\n    event == 1", "bad", "returns nothing"),
         (rule("L.locked()", "import threading\nL = threading.Lock()"), "bad", "cannot be shipped"),
-        ("def rule(event):\n    import good\n    return good.rule(event)", "bad", "imports good"),
+        (
+            "def rule(event):\n    from .good import rule\n    return rule(event)",
+            "bad",
+            "imports .good",
+        ),
         ("class Queue:\n    def enqueue(self, x): pass", "bad:Queue", "not a filter class"),
         (CLASS + "    def __init__(self, least): pass", "bad:Large", "least"),
     ],
