@@ -178,3 +178,30 @@ def test_an_export_has_the_types_of_the_table_whatever_a_filter_reads(pg, tmp_pa
         table = pq.read_table(tmp_path / "t.parquet")
         assert table.schema.types == types
         assert table["price"].to_pylist() == [Decimal("19.90")] * count
+
+
+@pytest.mark.slow
+def test_a_window_and_a_function_of_batches_are_exported(pg, tmp_path):
+    pg.sql("""CREATE TABLE t (price numeric(9,2), at timestamptz);
+        INSERT INTO t VALUES (1.5, '2026-01-01Z'), (2, '2026-01-01Z')""")
+    (tmp_path / "price_sums.py").write_text(
+        "import activebroker as ab, activebroker.windows as w, datetime\n"
+        "total = w.Aggregate(w.Tumbling(datetime.timedelta(1)), time='at', price=w.Sum('price'))\n"
+        "same = ab.MapBatches(lambda batch: batch)\n"
+    )
+    for name, expected in [("total", [3.5]), ("same", [1.5, 2])]:
+        ends = "--from", f"{pg.url}?table=t", "--to", tmp_path / "t.parquet"
+        run(tmp_path / f"price_sums.py:{name}", *ends)
+        assert pq.read_table(ends[-1])["price"].to_pylist() == expected
+
+
+@pytest.mark.slow
+def test_a_later_run_continues_a_copy_and_an_export(pg, tmp_path):
+    pg.sql("CREATE TABLE t (id serial PRIMARY KEY, data bytea DEFAULT 'ab', r real DEFAULT 0.1)")
+    source = f"{pg.url}?table=t&increasing=id&follow=false"
+    for n in range(2):
+        pg.sql(f"INSERT INTO t DEFAULT VALUES; ALTER TABLE t ADD c{n} date")
+        run("--from", source, "--to", f"{pg.url}?table=u&create", "--data", tmp_path / "copy")
+        run("--from", source, "--to", tmp_path / "t.parquet", "--data", tmp_path / "export")
+    assert pg.sql("TABLE u") == pg.sql("TABLE t")
+    assert pq.read_table(tmp_path / "t.parquet")["data"].to_pylist() == [b"ab"] * 2

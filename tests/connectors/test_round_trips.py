@@ -347,3 +347,18 @@ def test_avro_refuses_what_it_would_round():
     ]:
         encode = codec.Avro([json.dumps(avro.record("Row", v=["null", type]))]).encode
         assert isinstance(encode({"v": good}), bytes) and isinstance(encode({"v": bad}), ValueError)
+
+
+@pytest.mark.slow
+@pytest.mark.xdist_group("kafka")
+def test_keys_maps_unions_and_recursive_records_of_avro(request, tmp_path):
+    columns = {
+        "map": ({"a": "2024-05-01"}, {"type": "map", "values": logical("int", "date")}),
+        "mixed": ([1, "a"], {"type": "array", "items": ["int", "string"]}),
+        "chain": ({"next": {"next": None}}, avro.record("Link", next=["null", "Link"])),
+        "lines": ([{"n": 1}], {"type": "array", "items": avro.record("Line", n="int")}),
+    }
+    source = Avro(request, {n: Column(v, "", None, type) for n, (v, type) in columns.items()})
+    result = run(f"{source.source(0)}&key=k", path := tmp_path / "out.jsonl")
+    assert result.exit_code == 0, result.output or result.exception
+    assert json.loads(path.read_text()) == {"id": 1, "k": "k"} | source.values
