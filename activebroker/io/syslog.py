@@ -27,7 +27,7 @@ from activebroker.io.url import Url
 from activebroker.records.logs.blocks import LogRecords
 from activebroker.records.logs.grammars import grammar_of
 from activebroker.records.logs.timestamps import HALF_YEAR, Calendar
-from activebroker.records.options import ReadOptions
+from activebroker.records.options import ReadOptions, encoding_of
 from activebroker.records.plain import plain
 from activebroker.records.regexes import group_names
 
@@ -43,9 +43,12 @@ class Options(msgspec.Struct, frozen=True):
     protocol: Literal["udp", "tcp"] = "udp"
     zone: str | None = None
     pattern: str | None = None
+    encoding: str | None = None
 
     def __post_init__(self) -> None:
-        ReadOptions(zone=self.zone, pattern=self.pattern)  # checks them
+        ReadOptions(zone=self.zone, pattern=self.pattern, encoding=self.encoding)  # checks them
+        if self.encoding and b"<1>\n".decode(encoding_of(self.encoding), "replace") != "<1>\n":
+            raise ValueError("encoding: syslog needs a superset of ASCII, such as cp1251")
         if self.pattern and "peer" in group_names(self.pattern):
             raise ValueError("pattern: the field peer is the sender's address; rename the group")
 
@@ -132,6 +135,8 @@ class SyslogSource(Source):
 
     def _block(self, messages: list[Message]) -> LogRecords:
         texts = [each.payload.rstrip(b"\r\n\0") for each in messages]
+        if encoding := self._options.encoding and encoding_of(self._options.encoding):
+            texts = [each.decode(encoding, "replace").encode() for each in texts]
         edges = np.cumsum([0, *map(len, texts)])
         times = {e: plain(datetime.fromtimestamp(e, UTC)) for e in {e.time for e in messages}}
         given = {"peer": [e.topic for e in messages], "time": [times[e.time] for e in messages]}

@@ -17,9 +17,10 @@ from predicate_extract import TRUE
 
 
 @contextmanager
-def listening(protocol, port=None):
+def listening(protocol, port=None, **options):
     port = port or free_port()
-    with closing(syslog.SyslogSource(Url.parse(f"syslog://:{port}", protocol=protocol))) as source:
+    url = Url.parse(f"syslog://:{port}", protocol=protocol, **options)
+    with closing(syslog.SyslogSource(url)) as source:
         source.open(Context("in", "id", JSON), {})
         yield source, ("127.0.0.1", port)
 
@@ -95,3 +96,20 @@ def test_each_datagram_is_read_or_counted(monkeypatch):
 def test_a_wrong_url_is_refused(rest):
     with pytest.raises(InvalidOption):
         syslog.SyslogSource(Url.parse(f"syslog://127.0.0.1{rest}"))
+
+
+@pytest.mark.parametrize(
+    ("data", "encoding", "text"),
+    [
+        ("üü".encode()[:-1], None, "ü\ufffd"),
+        ("日😀".encode()[:-1] + b"...", None, "日\ufffd..."),
+        pytest.param(b"a" * 1019 + b"\xc3", None, "a" * 1019 + "\ufffd", id="long"),
+        ("café".encode("cp1252"), None, "café"),
+        ("日本".encode("shift_jis"), "shift_jis", "日本"),
+    ],
+)
+def test_a_message_that_is_not_valid_utf8_arrives(data, encoding, text):
+    with listening("tcp", encoding=encoding) as (source, address):
+        with socket.create_connection(address) as sender:
+            sender.sendall(b"<13>" + data)
+        assert [each["message"] for each in taken(source, 1)[0]] == [text]
