@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -19,6 +20,7 @@ from activebroker.log.tail import Tail
 from activebroker.log.versions import check_version
 
 SEGMENT_BYTES = 64 << 20
+_FAR_AHEAD = 600 * 10**9  # ns beyond the log's clock
 
 
 class Appender(ABC):
@@ -50,6 +52,7 @@ class Appender(ABC):
         self._failure: BaseException | None = None
         self._offsets: Offsets = {}  # of what is committed
         self._closed = False
+        self._seal_at = math.inf  # see `_seal_before_future_events`
 
     @property
     def first(self) -> int:
@@ -87,6 +90,7 @@ class Appender(ABC):
         self._check(records)
         positions = []
         with self._or_broken("written"):
+            self._seal_before_future_events()
             for record in records:
                 tail = self._tail
                 differs = tail.header.compressed != self._compression
@@ -95,6 +99,9 @@ class Appender(ABC):
                 positions.append(self._tail.position)
                 self._tail.append(record)
                 self._moved[record.supplier] = record.upto
+        now = self._clock()
+        if (lead := self._tail.latest - now) > _FAR_AHEAD:
+            self._seal_at = min(self._seal_at, now + lead // 2)
         return positions
 
     def commit(self) -> int:
@@ -116,6 +123,7 @@ class Appender(ABC):
         self._check_usable()
         with self._or_broken("shortened"):
             self._drop()  # first: a full disk has no room for a new segment
+            self._seal_before_future_events()
             if self._tail.size > self._tail.begin and self._is_old(self._tail.header.created):
                 self._begin_segment()
         return self.first
@@ -193,6 +201,14 @@ class Appender(ABC):
                 check_version(self._place, self._versions, type)
                 self._versions.append(describe(type))
         self._admitted.add(type.fingerprint)
+
+    def _seal_before_future_events(self) -> None:
+        """End a segment before the clock reaches its events' times. The date of the next segment
+        then shows a search by time that those times are wrong."""
+        if self._clock() >= self._seal_at:
+            self._seal_at = math.inf
+            if self._tail.size > self._tail.begin:
+                self._begin_segment()
 
     def _is_old(self, time: int) -> bool:
         return self._keep_ns is not None and time <= self._clock() - self._keep_ns

@@ -103,7 +103,8 @@ class Reader:
     def position_of(self, time: int) -> int:
         """The position of the first event that was published at a time (ns) or later.
 
-        Times of different suppliers need not go up: later events may be older.
+        Times of different suppliers need not go up: later events may be older. Events whose
+        supplier's clock was evidently ahead do not decide the position.
         """
         return searched(self.path, lambda span: position_since(span, time, self._types))
 

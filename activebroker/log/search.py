@@ -6,6 +6,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
+from time import time_ns
 from typing import NamedTuple, TypeVar
 
 import numpy as np
@@ -29,6 +30,9 @@ from activebroker.log.segments import (
 
 _TRIES = 100  # while segments are dropped
 _NEAR = 1 << 17  # bytes that are read at once where a search has nearly ended
+_SKEW = 10**9  # ns by which a right clock may be ahead of the log's
+_DELAY = 60 * 10**9  # ns by which an event with a right time may be older than its segment
+_SCANNED_BYTES, _SCANNED_SEGMENTS = 64 << 20, 64  # after which a scan reads no further segment
 T = TypeVar("T")
 
 
@@ -123,8 +127,53 @@ def position_since(span: Span, time: int, types: TypeRegistry) -> int:
             for frame, payload in segment.walk(at, end):
                 if frame.latest >= time:  # for the first time: it is this record that has the event
                     times = segment.batch(frame, payload, types).times
-                    return frame.position + int(np.argmax(times >= time))
+                    row = int(np.argmax(times >= time))
+                    if times[row] <= _appended_by(span, number):
+                        return frame.position + row
+                    return _position_by_right_clocks(
+                        span, time, types, number, frame.position + row
+                    )
     return span.committed.position
+
+
+def _appended_by(span: Span, number: int) -> int:
+    """The latest time that a right clock can have given an event of a segment."""
+    is_open = number == span.committed.segment
+    return (time_ns() if is_open else span.header(number + 1).created) + _SKEW
+
+
+def _position_by_right_clocks(
+    span: Span, time: int, types: TypeRegistry, first: int, position: int
+) -> int:
+    """Continue a search that has found, in segment `first`, an event dated after its own append.
+
+    The log's clock may be the wrong one. So the event is passed over only if an event behind it is
+    older than `time` and agrees with that clock.
+    """
+    sealed = range(first, span.committed.segment)
+    last = first + bisect_left(sealed, time, key=lambda number: _appended_by(span, number))
+    for number in range(last, first - 1, -1)[:_SCANNED_SEGMENTS]:
+        header, latest, found = span.header(number), _appended_by(span, number), position
+        earliest = max(header.created, span.header(first).created) - _DELAY
+        with closing(Segment(span.directory, number)) as segment:
+            end = span.end_of(segment)
+            at = segment.last_before(end, lambda frame: frame.position < position)
+            for frame, payload in segment.walk(at, end):
+                if not frame.events:
+                    continue
+                times = segment.batch(frame, payload, types).times
+                wanted = np.flatnonzero((times >= time) & (times <= latest))
+                before = times[: wanted[0]] if len(wanted) else times
+                if len(older := np.flatnonzero((before >= earliest) & (before <= latest))):
+                    found = max(found, frame.position + int(older[-1]) + 1)
+                if len(wanted):
+                    break
+        if (
+            found > position
+            or span.header(last).bytes_before - header.bytes_before >= _SCANNED_BYTES
+        ):
+            return found
+    return position
 
 
 def position_after(span: Span, offsets: Mapping[str, Offset]) -> int:
