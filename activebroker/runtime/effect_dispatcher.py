@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable, Sequence
 from typing import assert_never
 from weakref import WeakValueDictionary
@@ -83,6 +84,9 @@ class EffectDispatcher:
                 self.subscriptions.advance(effect)
             case effects.LoadStage(stage):
                 self.stages.load(stage)
+            case effects.RunStage() if effect.facts is not None:
+                facts = structs.replace(effect.facts, clock=time.time())
+                self.stages.do(structs.replace(effect, facts=facts))
             case (
                 effects.RunStage()
                 | effects.RestoreStage()

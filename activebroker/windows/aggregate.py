@@ -23,7 +23,7 @@ from activebroker.filters.event_time.operator import (
     Operator,
     key_function_of,
 )
-from activebroker.filters.event_time.settings import Watermark
+from activebroker.filters.event_time.settings import Span, Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.pickling.identity import is_equal
 from activebroker.filters.shipping.filter_spec import event_type_of
@@ -384,6 +384,9 @@ class FinalAggregate(Half):
 
     def layout(self) -> Any:
         return "final", self.whole.layout()
+
+    def __max_jump_above__(self) -> Span | None:
+        return self.whole.watermark.max_jump
 
     def describe(self) -> str:
         return f"Merges the suppliers' parts of {self.whole.describe()}"

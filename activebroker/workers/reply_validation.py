@@ -191,7 +191,7 @@ class ReplyValidator:
         )
         _require(all(0 <= each < LARGEST for each in counts), "a wrong count")
         _require(all(0 <= (each or 0) < math.inf for each in seconds), "a wrong timeout")
-        for name in (told.holder, *told.ahead, *told.suppliers):
+        for name in (told.holder, *told.ahead, *told.suppliers, *told.fast_clocks):
             _name(name)
         return replace(told, watermark=shortened(told.watermark))
 

@@ -20,6 +20,12 @@ from activebroker.core import decoding
 from activebroker.core.streams import suffix_of
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints, SmallBatch
+from activebroker.filters.aligned.clock_guard import (
+    GATEWAY_TIMEOUT,
+    Clock,
+    ClockGuard,
+    FastSupplier,
+)
 from activebroker.filters.aligned.cuts import MergeCut, Position, divided, position_after
 from activebroker.filters.aligned.waiting import LATE, TIMELESS, Marks, Place, Run, Shelved, Waiting
 from activebroker.filters.event_time.jumps import confirmed
@@ -57,6 +63,7 @@ class Merge(msgspec.Struct):
     runs: int = 0
     released: int = 0
     last: Position | None = None  # of the events that were released, if cuts are recorded
+    guard: ClockGuard | msgspec.UnsetType = msgspec.UNSET
 
 
 class Saved(msgspec.Struct, array_like=True):
@@ -98,6 +105,7 @@ class Aligner:
         # What comes between a decision to advance and that advance must not take part in it.
         self._waiting, self._later = rooms
         self._bound: Place | None = None  # cached
+        self._clock: Clock | None = None
 
     # -- input -----------------------------------------------------------------------------------
 
@@ -108,10 +116,11 @@ class Aligner:
         supplier = self._supplier(name)
         marks: Marks | None = None
         keys = times
-        if valid is None and self._jump is None and _rises(times, supplier.newest):
+        advancing = self._believed(name, times, valid)
+        if advancing is None and self._jump is None and _rises(times, supplier.newest):
             self._advance(supplier, times[-1].item())
         else:
-            watermarks = self._watermarks(supplier, times, valid)
+            watermarks = self._watermarks(supplier, times, advancing)
             behind = times < watermarks if valid is None else (times < watermarks) | ~valid
             if behind.any():
                 keys, marks = np.where(behind, watermarks, times), behind * np.uint8(LATE)
@@ -133,6 +142,8 @@ class Aligner:
 
     def end(self, name: str) -> None:
         """A supplier's stream is complete."""
+        if (guard := self._guard) and guard.fast.pop(name, None):
+            self.wake(name)
         supplier = self._supplier(name)
         seen = [each for each in (supplier.newest, supplier.suspect) if each is not None]
         keys = np.array([max(seen, default=self._scale.first)], self._scale.dtype)
@@ -142,6 +153,8 @@ class Aligner:
 
     def knock(self, name: str, stream: int) -> None:
         """Something has come from a supplier."""
+        if self._is_sidelined(name):
+            return
         if not self.counts(name):
             self.merge.knocking[name] = max(stream, self.merge.knocking.get(name, 0))
         elif not self.merge.suppliers[name].stream:  # a declared one, which has made no output
@@ -206,6 +219,8 @@ class Aligner:
             self.merge.suppliers[name].counts = False
             if for_good:
                 del self.merge.suppliers[name]
+                if guard := self._guard:
+                    guard.fast.pop(name, None)
                 if name.endswith(PARENT):  # it is announced again at each new place
                     self.merge.ended[name] = 0
         self.awaited = tuple(filter(self.counts, self.awaited))
@@ -223,6 +238,96 @@ class Aligner:
         merge.floor, merge.flush = _later(merge.floor, time), _later(merge.flush, time)
         if flush:
             merge.flush = math.inf
+
+    # -- wrong clocks ----------------------------------------------------------------------------
+
+    def set_clock(self, clock: Clock) -> None:
+        """Guard the watermark by the broker's clock; see `clock_guard.py`."""
+        self._clock = clock
+        if self._guard is None and clock.decides:
+            guard = self.merge.guard = ClockGuard()
+            guard.admit(_later(clock.now, self.merge.newest), clock)
+
+    def review_clocks(self) -> bool:
+        """Let time advance without the suppliers that are ahead of the clock, or believe them after
+        all. Returns whether the guard has decided anything since the last call."""
+        if (guard := self._guard) is None or (clock := self._clock) is None:
+            return False
+        for name, fast in guard.fast.items() if clock.decides else ():
+            if len(fast.times) < 2:
+                continue
+            time = min(fast.times)
+            if self.merge.newest is None and not self._doubts(name, time):
+                guard.admit(time, clock)
+            if time <= min(guard.ceiling, clock.now + guard.skew):
+                fast.times, guard.has_decided = [], True
+                self._advance(self._supplier(name), time)
+                self.wake(name)
+            elif self.counts(name) and clock.now - fast.right_at > GATEWAY_TIMEOUT * clock.second:
+                self.leave([name])
+                guard.has_decided = True
+        has_decided, guard.has_decided = guard.has_decided, False
+        return has_decided
+
+    @property
+    def fast_clocks(self) -> tuple[str, ...]:
+        """The suppliers whose last events are set aside."""
+        if (guard := self._guard) is None or not guard.fast or self._clock is None:
+            return ()
+        if not (self._clock.has_waited or self._known_times()):  # the others may yet agree
+            return ()
+        return tuple(name for name, fast in guard.fast.items() if len(fast.times) > 1)
+
+    @property
+    def _guard(self) -> ClockGuard | None:
+        return self.merge.guard if isinstance(self.merge.guard, ClockGuard) else None
+
+    def _believed(self, name: str, times: Times, valid: Mask | None) -> Mask | None:
+        """The valid times that may advance the watermark; None for all."""
+        if (guard := self._guard) is None or (clock := self._clock) is None:
+            return valid
+        own = times if valid is None else times[valid]
+        # An earlier place has made nothing of a time beyond the ceiling without a decision, unless
+        # it knew the supplier to be fast. So even a filter that repeats its output may decide.
+        while (beyond := own > guard.ceiling).any() and (clock.decides or name not in guard.fast):
+            time = own[beyond].min().item()
+            before = None if beyond.all() else own[~beyond].max().item()
+            if time > guard.limit(clock) and self._doubts(name, time, before):
+                break
+            guard.admit(time, clock)
+        if name not in guard.fast:
+            if not beyond.any():
+                return valid
+            guard.fast[name], guard.has_decided = FastSupplier(), True
+        fast, last = guard.fast[name], int(np.flatnonzero(~beyond).max(initial=-1))
+        if last >= 0 and (fast.times or beyond[:last].any()):
+            fast.times, fast.right_at = [], clock.now
+        fast.times = [*fast.times, *own[last + 1 :][-2:].tolist()][-2:]
+        if len(own) < len(times):  # events without a time need their place in the order too
+            fast.right_at = clock.now
+        if last >= 0 or len(own) < len(times):
+            self.wake(name)
+        within: Mask = times <= guard.ceiling
+        return within if valid is None else within & valid
+
+    def _doubts(self, name: str, time: Time, before: Time | None = None) -> bool:
+        assert self._guard is not None and self._clock is not None
+        merge = self.merge
+        names = chain(merge.suppliers, merge.knocking, merge.ended)
+        others = {e: self.counts(e) or e in merge.knocking for e in names if e != name}
+        known = self._known_times() + ([] if before is None else [before])
+        return self._guard.doubts(time, self._clock, known, others)
+
+    def _known_times(self) -> list[Time]:
+        if self.merge.newest is not None:
+            return [self.merge.newest]
+        times = (_later(each.newest, each.suspect) for each in self.merge.suppliers.values())
+        return [time for time in times if time is not None]
+
+    def _is_sidelined(self, name: str) -> bool:
+        """Whether a supplier does not count until it sends a time below the ceiling."""
+        is_fast = (guard := self._guard) is not None and name in guard.fast
+        return is_fast and not self.counts(name) and name not in self.merge.knocking
 
     # -- output ----------------------------------------------------------------------------------
 
@@ -353,6 +458,12 @@ class Aligner:
     def first_waiting(self) -> Time | None:
         return self._waiting.first[0] if self._waiting else None
 
+    @property
+    def first_believed(self) -> Time | None:
+        """As `first_waiting`, without the events that are ahead of the broker's clock."""
+        first, guard = self.first_waiting, self._guard
+        return None if guard and first is not None and first > guard.ceiling else first
+
     def ahead(self, most: int) -> tuple[str, ...]:
         """If more than `most` bytes wait, the suppliers of these that are ahead of the others."""
         if self._waiting.nbytes <= most:
@@ -361,7 +472,8 @@ class Aligner:
         return tuple(
             name
             for name in sorted(self._waiting.suppliers)
-            if name in known and self._watermark(known[name]) >= least and name != self.bound[1]
+            if self._is_sidelined(name)
+            or (name in known and self._watermark(known[name]) >= least and name != self.bound[1])
         )
 
     # -- state -----------------------------------------------------------------------------------
@@ -426,7 +538,7 @@ class Aligner:
         return self._waiting if self.merge.flush is None else self._later
 
     def _keep(self, run: Run) -> None:
-        if self.counts(run.supplier):
+        if self.counts(run.supplier) or self._is_sidelined(run.supplier):
             self._room().add(run)
         else:
             self.parked.append(run)

@@ -39,7 +39,13 @@ class OperatorRunner(AlignedRunner):
         self.payload, self.result = payload, RunResult()  # that of the work under way
         operator, inputs = operator_of(payload), inputs_of(payload)
         fields = {parent: operator.time_field(parent) for parent in inputs}
-        self.timing = Timing(operator.scale(inputs), fields, operator.lateness, operator.watermark)
+        self.timing = Timing(
+            operator.scale(inputs),
+            fields,
+            operator.lateness,
+            operator.watermark,
+            max_jump_above=operator.__max_jump_above__(),
+        )
         self._late = LateEvents(channel, envelope.name)
         self._absent = AbsentFields(operator, inputs)
 

@@ -15,6 +15,7 @@ from activebroker.core.errors import PayloadRefused
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.aligned.aligner import Aligner, Released, Saved
+from activebroker.filters.aligned.clock_guard import Clock
 from activebroker.filters.aligned.cuts import MergeCut
 from activebroker.filters.aligned.waiting import Waiting
 from activebroker.filters.event_time.alignment import Facts, Standing
@@ -46,6 +47,12 @@ class Timing:
     watermark: Watermark
     follows: bool = True  # when all suppliers are idle, time advances with the wall clock
     flushes: bool = False  # and the filter gets all events that wait
+    max_jump_above: Any = None  # of the half at the suppliers, if this filter merges their parts
+
+    @property
+    def max_lead(self) -> Any:
+        """How far a time may be ahead of the broker's clock; None for no bound."""
+        return self.watermark.max_jump or self.max_jump_above
 
 
 class Consumer(Protocol):
@@ -111,7 +118,7 @@ class AlignedRunner(FilterRunner):
         result = RunResult(given=list(items))
         before, self._silent = self._released(), []
         if self._shared:
-            self._lane(SHARED)
+            self._set_clock(self._lane(SHARED), facts)
         for item, (name, (stream, _)) in zip(items, context.spans, strict=True):
             self._admit(item, name, stream, result)
         cuts = context.cuts
@@ -120,7 +127,7 @@ class AlignedRunner(FilterRunner):
             self._learn(lane.aligner, facts)
             if not all(self._repeat(lane, cut, facts, result) for cut in cuts):
                 continue
-            if self._decide(lane, facts):
+            if lane.aligner.review_clocks() | self._decide(lane, facts):
                 lane.frozen = facts.saves
             if not lane.frozen and not result.stopped:
                 self._release(lane, facts.closing, result)
@@ -249,6 +256,13 @@ class AlignedRunner(FilterRunner):
 
     # -- decisions -------------------------------------------------------------------------------
 
+    def _set_clock(self, lane: Lane, facts: Facts) -> None:
+        if facts.clock is not None and (lead := self.timing.max_lead) is not None:
+            scale, decides = self.timing.scale, facts.decides or not lane.stream
+            second = scale.elapsed(1)
+            now, has_waited = facts.clock * second, facts.heard is not None
+            lane.aligner.set_clock(Clock(now, second, scale.span(lead), decides, has_waited))
+
     def _learn(self, aligner: Aligner, facts: Facts) -> None:
         for name, stream in facts.opened.items() if self._shared else ():
             aligner.announce(name, stream)
@@ -296,7 +310,7 @@ class AlignedRunner(FilterRunner):
             return None
         if timing.watermark.close_on_idle:  # first the waiting events, which may open windows
             due = lane.consumer.due()
-            waits = aligner.first_waiting is not None and not timing.flushes
+            waits = aligner.first_believed is not None and not timing.flushes
             return timing.scale.after(newest) if waits else max(newest, due[1] if due else newest)
         passed = timing.scale.elapsed(quiet) if timing.follows else 0
         return aligner.latest + (passed if timing.scale.kind == "float" else int(passed))
@@ -310,6 +324,7 @@ class AlignedRunner(FilterRunner):
         if aligner.merge.newest is None:
             return None
         if timing.watermark.close_on_idle:
+            first = aligner.first_believed
             waits = first is not None and first <= aligner.merge.newest
             return 0.0 if waits or (due and first is None) else None
         times = [*([] if first is None else [timing.scale.after(first)]), *(due or ())[:1]]
@@ -367,6 +382,7 @@ class AlignedRunner(FilterRunner):
             awaited=aligner.awaited,
             delayed=aligner.delayed if timing.flushes else (),
             ahead=aligner.ahead(timing.watermark.max_waiting),
+            fast_clocks=aligner.fast_clocks,
             undecided=bool(aligner.merge.knocking),
             suppliers=() if facts.decides else tuple(aligner.counting()),
         )
@@ -430,6 +446,8 @@ class AlignedRunner(FilterRunner):
             lane = self._lane(name)
             lane.stream, lane.frozen = before.stream, before.frozen
             lane.aligner.succeed(before.aligner)
+            if self.timing.max_lead is None:
+                lane.aligner.merge.guard = msgspec.UNSET
             lane.consumer.succeed(before.consumer, migration)
             if old.parents.types != self.parents.types:
                 for batch in lane.aligner.batches():  # raises for one that it cannot hold

@@ -35,6 +35,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     flushes: bool = False  # release what waits, without a later watermark
     closing: bool = False  # no event will come any more
     by_supplier: bool = False  # no subscriber depends on the order between suppliers
+    clock: float | None = None  # seconds since 1970; the process adds it, as a node reads no clock
 
     @property
     def all_came(self) -> bool:
@@ -52,6 +53,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     expected: bool = False  # the holder is a declared one
     waiting: int = 0  # events
     ahead: tuple[str, ...] = ()  # suppliers that have to wait, since too many events do
+    fast_clocks: tuple[str, ...] = ()  # suppliers whose times are far beyond the broker's clock
     awaited: tuple[str, ...] = ()  # the placeholders that count
     delayed: tuple[str, ...] = ()  # suppliers with waiting events, if its output keeps their names
     silent: tuple[str, ...] = ()  # it would decide if it knew that these suppliers are idle

@@ -154,6 +154,10 @@ class Operator(FIFOFilter[Any]):
         """Plain data that two versions have in common if their states have the same parts."""
         raise NotImplementedError
 
+    def __max_jump_above__(self) -> Span | None:
+        """The `max_jump` of the half at the suppliers, if this is the half that merges."""
+        return None
+
     def _state_owners(self) -> tuple[str, ...]:
         """The names of those parts of its state, in order, that `layout` cannot tell apart."""
         return ()

@@ -22,9 +22,18 @@ class Stalls:
         self._since = math.inf
         self._start = self._goal = -math.inf
         self._logged = "", -math.inf
+        self._clocks_logged = -math.inf
 
     def look(self, standing: Standing, now: float, works: bool) -> float:
         """Returns when to look again. Unless the filter `works`, no supplier is to blame."""
+        if (fast := standing.fast_clocks) and now >= self._clocks_logged + REPETITION:
+            self._clocks_logged = now
+            more = f" and {len(fast) - 1:,} more" * (len(fast) > 1)
+            self.warnings.append(
+                f"In channel {self._channel!r}, the times of supplier {fast[0]!r}{more} are over "
+                "max_jump ahead of the broker's clock. These events wait for their time, and do "
+                "not advance the watermark. Correct the wrong clock, or raise max_jump."
+            )
         follows_clock = standing.all_idle and not standing.silent
         if not (works and standing.waiting and standing.holder) or standing.more or follows_clock:
             self.text, self._since = "", math.inf
