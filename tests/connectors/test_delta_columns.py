@@ -88,7 +88,7 @@ def test_appending_leaves_the_schema_alone(tmp_path):
         (pa.uint8(), 255, 255),
         (pa.uint32(), 2**32 - 1, 2**32 - 1),
         (pa.uint64(), 2**64 - 1, 2**64 - 1),
-        (pa.timestamp("ns"), 1_714_564_800_000_000_999, NOON),
+        (pa.timestamp("ns"), 1_714_564_800_000_001_000, NOON.replace(microsecond=1)),
         (pa.duration("ns"), 1001, 1001),
         (pa.decimal256(50, 0), Decimal(10**45), str(10**45)),
         (pa.dictionary(pa.int8(), pa.string()), "a", "a"),

@@ -9,13 +9,14 @@ from typing import Any
 from urllib.parse import quote
 
 import pyarrow as pa
-import pyarrow.compute as pc
 from deltalake import DeltaTable
 from pyarrow import types
 
 from activebroker.io.delta.rules import Rules, is_generated
 from activebroker.io.delta.values import converted, json_column
 from activebroker.io.files.parquet_encoder import MOST_COLUMNS
+from activebroker.records.nanoseconds import has_nanoseconds
+from activebroker.records.nesting import leaves
 
 UNFIT = pa.ArrowException, ValueError, TypeError, ArithmeticError
 _STAND_INS = {
@@ -64,10 +65,13 @@ class Columns:
             )
         if not set(self.partition_by) < set(schema.names):
             raise ValueError(f"a new table needs values for {self.partition_by} and another field")
+        for name, column in zip(rows.schema.names, rows.columns, strict=True):
+            if has_nanoseconds(column) and any(
+                types.is_timestamp(e.type) and has_nanoseconds(e) for e in leaves(column)
+            ):
+                raise ValueError(f"{name!r} has nanoseconds; declare an event type to round them")
         given = {
-            each.name.lower(): pc.cast(
-                column, options=pc.CastOptions(each.type, allow_time_truncate=True)
-            )
+            each.name.lower(): column.cast(each.type)
             for each, column in zip(own, rows.columns, strict=True)
         }
         columns = []
