@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -101,7 +102,7 @@ class StageLog(ABC, Generic[L]):
         return list(_before(in_runs(found, where == EVERYTHING), upto - position))
 
     def position_of(self, time: int) -> int:
-        return self._search.position_of(time)
+        return self._search.position_of(time, self._log._clock() if self._log else math.inf)
 
     def position_after(self, offsets: Offsets) -> int:
         return self._search.position_after(offsets)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Mapping
@@ -100,13 +101,14 @@ class Reader:
         self._segment, self._at, self._position = place
         self._sealed = None
 
-    def position_of(self, time: int) -> int:
+    def position_of(self, time: int, now: float = math.inf) -> int:
         """The position of the first event that was published at a time (ns) or later.
 
         Times of different suppliers need not go up: later events may be older. Events whose
-        supplier's clock was evidently ahead do not decide the position.
+        supplier's clock was evidently ahead do not decide the position. To find those in the last
+        segment, give the writer's clock as `now` (ns).
         """
-        return searched(self.path, lambda span: position_since(span, time, self._types))
+        return searched(self.path, lambda span: position_since(span, time, self._types, now))
 
     def position_after(self, offsets: Mapping[str, Offset]) -> int:
         """The position from which on nothing is missed by who has come to these offsets.

@@ -6,7 +6,6 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
-from time import time_ns
 from typing import NamedTuple, TypeVar
 
 import numpy as np
@@ -115,7 +114,7 @@ def place_of(span: Span, position: int | None) -> tuple[Segment, int, int]:
         raise
 
 
-def position_since(span: Span, time: int, types: TypeRegistry) -> int:
+def position_since(span: Span, time: int, types: TypeRegistry, now: float) -> int:
     """The position of the first event that was published at a time or later."""
     first = span.first if isinstance(span.directory, Path) else span.directory.first_since(time)
     for number in range(first, span.committed.segment + 1):
@@ -128,22 +127,22 @@ def position_since(span: Span, time: int, types: TypeRegistry) -> int:
                 if frame.latest >= time:  # for the first time: it is this record that has the event
                     times = segment.batch(frame, payload, types).times
                     row = int(np.argmax(times >= time))
-                    if times[row] <= _appended_by(span, number):
+                    if times[row] <= _appended_by(span, number, now):
                         return frame.position + row
                     return _position_by_right_clocks(
-                        span, time, types, number, frame.position + row
+                        span, time, types, now, number, frame.position + row
                     )
     return span.committed.position
 
 
-def _appended_by(span: Span, number: int) -> int:
+def _appended_by(span: Span, number: int, now: float) -> float:
     """The latest time that a right clock can have given an event of a segment."""
     is_open = number == span.committed.segment
-    return (time_ns() if is_open else span.header(number + 1).created) + _SKEW
+    return (now if is_open else span.header(number + 1).created) + _SKEW
 
 
 def _position_by_right_clocks(
-    span: Span, time: int, types: TypeRegistry, first: int, position: int
+    span: Span, time: int, types: TypeRegistry, now: float, first: int, position: int
 ) -> int:
     """Continue a search that has found, in segment `first`, an event dated after its own append.
 
@@ -151,9 +150,9 @@ def _position_by_right_clocks(
     older than `time` and agrees with that clock.
     """
     sealed = range(first, span.committed.segment)
-    last = first + bisect_left(sealed, time, key=lambda number: _appended_by(span, number))
+    last = first + bisect_left(sealed, time, key=lambda number: _appended_by(span, number, now))
     for number in range(last, first - 1, -1)[:_SCANNED_SEGMENTS]:
-        header, latest, found = span.header(number), _appended_by(span, number), position
+        header, latest, found = span.header(number), _appended_by(span, number, now), position
         earliest = max(header.created, span.header(first).created) - _DELAY
         with closing(Segment(span.directory, number)) as segment:
             end = span.end_of(segment)

@@ -22,13 +22,16 @@ def write(path, rounds, log_lead=0, **options):
 @pytest.mark.parametrize("lead", [4, 900_000])
 @pytest.mark.parametrize("wrong", [1, 10])
 def test_older_events_behind_a_fast_clock_are_left_out(tmp_path, wrong, lead, segment_bytes):
+    now = START + 10 * HOUR
     rounds = [{"fast": lead, "good": 0}] * wrong + [{"good": 0}] * (10 - wrong)
     with write(tmp_path, rounds, segment_bytes=segment_bytes) as reader:
         for hour in range(8):
-            assert reader.position_of(START + hour * HOUR) == sum(map(len, rounds[:hour]))
+            assert reader.position_of(START + hour * HOUR, now) == sum(map(len, rounds[:hour]))
 
 
 @pytest.mark.parametrize("log_lead", [-400_000, -3, 3])
 def test_a_wrong_clock_of_the_log_hides_no_event(tmp_path, log_lead):
     with write(tmp_path, [{"good": 0, "backlog": -50}] * 8, log_lead) as reader:
-        assert [reader.position_of(START + n * HOUR) for n in range(8)] == list(range(0, 16, 2))
+        now = START + (8 + log_lead) * HOUR
+        for hour in range(8):
+            assert reader.position_of(START + hour * HOUR, now) == 2 * hour
