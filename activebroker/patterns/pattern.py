@@ -77,7 +77,7 @@ class Pattern(Operator):
                 f'The name of a pattern is that of a class, as in name="Probe"; got {name!r}.'
             )
         *known, _ = inspect.signature(Pattern).parameters
-        known += Watermark.__dataclass_fields__
+        known += ["deterministic", *Watermark.__dataclass_fields__]
         for option in options.keys() - set(known):
             raise InvalidFilter(f"Pattern has no option {option!r}.{suggestion(option, known)}")
         self.name = name

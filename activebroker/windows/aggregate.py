@@ -48,7 +48,7 @@ from predicate_extract.algebra.projection import Projection, union
 
 MAX_OPEN = 5_000_000
 _EARLIER = 8  # versions of `where` under which events may still wait
-_OPTIONS = "key", "time", "lateness", "where", "partial", "max_open"
+_OPTIONS = "key", "time", "lateness", "where", "partial", "max_open", "deterministic"
 
 
 class Aggregate(Operator):
@@ -77,6 +77,8 @@ class Aggregate(Operator):
     `max_open`
         The most windows that may be open, counted for each key; 5 million by default. An event
         that would open one more is a dead letter.
+    `deterministic`
+        False if a function of yours reads a clock or draws random numbers.
 
     `Channel.upgrade` may add aggregates, which are None in the windows that are open by then.
     """

@@ -29,6 +29,7 @@ from predicate_extract.algebra.projection import Projection
 Key = str | Sequence[str] | Callable[[Any], object] | None
 Inputs = Mapping[str, EventType]  # by parent, in the order of `derive`; a single one is ""
 Added = dict[str, int]  # by part of the state: the upgrade that has added it, or 0
+NONDETERMINISTIC = "__nondeterministic__"  # an attribute of an operator with `deterministic=False`
 
 
 class Results(Protocol):
@@ -103,8 +104,13 @@ class Operator(FIFOFilter[Any]):
         key: Key | Mapping[str, Key] = None,
         time: str | Mapping[str, str] | None = None,
         lateness: Span = 0,
+        deterministic: bool = True,
         **options: Any,
     ) -> None:
+        if not isinstance(deterministic, bool):
+            raise InvalidFilter(f"deterministic is True or False; got {deterministic!r}.")
+        if not deterministic:  # only then, so that stored filters keep their digests
+            vars(self)[NONDETERMINISTIC] = True
         if unknown := [name for name in options if name not in Watermark.__dataclass_fields__]:
             known = ["key", "time", "lateness", *Watermark.__dataclass_fields__]
             raise InvalidFilter(

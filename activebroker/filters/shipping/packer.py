@@ -28,6 +28,7 @@ from activebroker.filters.declarations import (
     is_stateless,
     parameters,
 )
+from activebroker.filters.event_time.operator import NONDETERMINISTIC
 from activebroker.filters.key_selector import check_keyed
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.needs import needs_of
@@ -102,6 +103,7 @@ def pack(
     # On several brokers, the partitioner alone decides in which order the parents' events come.
     interleaves = parents and not spec.lineage.partitioned
     commits = bool(interleaves or modes) or not is_deterministic(spec.cls) or spec.lineage.commits
+    commits |= hasattr(spec.operator, NONDETERMINISTIC)
     try:
         special = [cls for each in inputs for cls in subtypes(spec.classes, each)]
         classes = {name: each.cls for name, each in (parents or {}).items()}

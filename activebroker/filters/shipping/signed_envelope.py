@@ -99,6 +99,12 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
         for name in ("source", "input", "output", "findings"):
             msgspec.structs.force_setattr(self, name, _interned(getattr(self, name)))
 
+    @property
+    def varies(self) -> bool:
+        """Whether the filter's output depends on several suppliers, or on the clock."""
+        spans_suppliers = self.shared and (self.stateful or self.alignment is not None)
+        return spans_suppliers or (self.idle_after is not None and not self.exact)
+
 
 @lru_cache(maxsize=32)
 def _interned(value: object) -> object:

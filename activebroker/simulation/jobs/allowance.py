@@ -8,7 +8,7 @@ from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.filters import POISONED
 from activebroker.simulation.jobs.publishers import Origin, Publisher
 from activebroker.simulation.jobs.readers import Reader
-from activebroker.simulation.model.job import BATCHES, LEFT, OPERATORS, SHARED
+from activebroker.simulation.model.job import BATCHES, LEFT, SHARED
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.world import World
 
@@ -111,10 +111,7 @@ class Losses:
     def may_fall_behind(self, own: Publisher) -> bool:
         """Whether a recovered filter may have made less output than it had sent before, for want of
         this publisher's events. As much of its next output then passes for duplicates."""
-        excuse, has_results = self.excuse(own), self._chain.job.has(*OPERATORS)
-        continues = excuse in (Excuse.AT_SUPPLIER, Excuse.DROPPED) or (
-            excuse is Excuse.CUT and has_results
-        )
+        continues = self.excuse(own) in (Excuse.AT_SUPPLIER, Excuse.DROPPED)
         return continues and bool(self._world.deaths.keys() - {own.host})
 
     def may_restart(self, own: Publisher) -> bool:

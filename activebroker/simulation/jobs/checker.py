@@ -240,8 +240,6 @@ class Checker:
             letters = (trace for own in self._chain.letters.values() for trace in own)
             came = set(origins_of(" ".join([*letters, *(row.trace for row in got)])))
             parts = (row._replace(trace=each) for row in due for each in origins_of(row.trace))
-            if any(map(self._losses.may_fall_behind, self.lossy)):
-                parts = (row for row in parts if self._publishers.origins[row.trace].is_last)
             if lacking := {row.trace for row in parts if self._is_certain(reader, row)} - came:
                 yield f"missing: {sorted(lacking)} are in no result"
 

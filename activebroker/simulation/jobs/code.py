@@ -204,7 +204,7 @@ def _class(code: Code, version: int, table: Any) -> Any:
     if code.watermark is not None:
         own |= {"shared": True, "lateness": LATENESS, "watermark": code.watermark}
     elif code.kind == "arrival":
-        own |= {"shared": True, "deterministic": False}
+        own["shared"] = True
     elif code.kind == "select" and code.partitioned:
         own["stateless"] = True
     elif code.consistency:

@@ -185,7 +185,6 @@ class Hooks(Tally):
 class Idle(Tally):
     """Holds its latest event back until the next one comes, or none has for a while."""
 
-    deterministic = False
     idle_after = 0.7
     held: Event | None = None
 

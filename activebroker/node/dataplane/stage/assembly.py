@@ -95,8 +95,7 @@ class Assembly:
         if (operator.aligns or operator.merges) and not isinstance(self.order, TimeOrder):
             kind = TimeOrder if operator.aligns else RecordedOrder
             self.order = kind(spec, checkpointer, self.inbox, is_upgrade=self.state in BUSY)
-        # No flush could tell when a recovered filter has read a log as far as it had before.
-        if operator.commits or (operator.aligns and spec.input.logged and operator.cuts is None):
+        if operator.commits or operator.varies:
             commit = self.replay.commit or OutputCommit(checkpointer, outlet, None)
             self.output = self.replay.commit = commit
             commit.replica = self.replica

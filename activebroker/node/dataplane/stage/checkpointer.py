@@ -15,6 +15,7 @@ and hurries its subscribers. A log acknowledges without a checkpoint: it resumes
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 
@@ -47,6 +48,9 @@ COSTLY_BYTES = 3 * CHECKPOINT_BYTES
 CHECKPOINT_TICKS = 10  # ticks of the node without a checkpoint, if there was any input
 CHEAP = 0.05  # seconds; a snapshot that takes n times as long is taken n times as rarely
 RAREST, OFTENEST = 4.0, 0.2  # times the bounds above
+GROUP_TICKS = 2  # that output waits for more of it to share a checkpoint, while input waits
+REST_TICKS = 60  # that output waits for each second of a snapshot, which leaves the filter 6/7
+NEGLIGIBLE = 0.005  # seconds of a snapshot for which output does not wait
 IN_LINE = 16  # checkpoints of a relay that may wait after the one under way
 # Node, outlet, subscriber, offsets, and whether the outlet's flow has ended.
 Acknowledgement = tuple[str, int, str, Offsets, bool]
@@ -93,6 +97,7 @@ class Checkpointer(Activity):
         is_costly = aligns or isinstance(spec.role, SinkRole)
         self._least = COSTLY_BYTES if is_costly else CHECKPOINT_BYTES
         self._took = 0.0  # seconds, of the last snapshot
+        self._rest = 0  # ticks between two commits
         self._urged = self._outdated = False
         self._awaited: Offsets = {}  # inputs for which a user waits, and that are not done yet
         self._hurried = False  # a user waits for the next checkpoint
@@ -208,6 +213,12 @@ class Checkpointer(Activity):
             self._owed = 1 if self.state is CheckpointState.IDLE else 2  # one under way is too old
             self.urge()
 
+    def may_postpone(self, has_input: bool) -> bool:
+        """Whether a commit may wait for more output, as in a database's group commit."""
+        if not self.active or self._urged or self._owed or self._is_time:
+            return False
+        return self._ticks < max(self._rest, GROUP_TICKS * has_input)
+
     @blocks(*INPUT, *UNREPEATABLE, Task.CAPTURE, Task.IDLE_HOOK, Task.DEFER)
     def holds(self) -> bool:
         """The directory has yet to store a state that recovery cannot repeat."""
@@ -271,7 +282,11 @@ class Checkpointer(Activity):
         """Whether the next piece of work is to be a snapshot."""
         if not self.recovers or not self._has_use or self.is_unavailable:
             return False
-        if self._urged or self._ticks >= self._rarity * CHECKPOINT_TICKS:
+        return self._urged or self._is_time
+
+    @property
+    def _is_time(self) -> bool:
+        if self._ticks >= self._rarity * CHECKPOINT_TICKS:
             return True
         return self._uncovered >= max(self._least, self._rarity * CHECKPOINT_BYTES)
 
@@ -332,6 +347,7 @@ class Checkpointer(Activity):
         taken more often: that costs no more, and makes shorter pauses."""
         # One slow snapshot says little: it may have waited for the GIL, or for an import.
         cost, self._took = min(seconds, self._took), seconds
+        self._rest = math.ceil(cost * REST_TICKS) if cost > NEGLIGIBLE else 0
         self._rarity = OFTENEST if divisible else min(max(1.0, cost / CHEAP), RAREST)
 
     def to_send(self) -> Checkpoint | None:

@@ -43,6 +43,7 @@ class Operator:
     merges = False  # it makes one stream of them, in an order that recovery has to repeat
     reorders = False  # its runner says itself where streams end
     commits = False  # it would make other output of the same input after a recovery
+    varies = False  # a recovery could give it other input, or call its hooks at other times
     cuts: tuple[Cut, ...] | None = None  # of earlier places, if its output depends on such
     has_fixed_time, growth = False, 2  # see `Pace`
     most_bytes: float = WORK_BYTES  # of a piece of work
@@ -114,6 +115,9 @@ class Filter(Operator):
         self.commits, self.tables = envelope.commits, envelope.tables
         if spec.spooled and (self.tables or not (self.stateless and spec.sequenced)):
             self.commits = True  # see `spooled_stages.py`
+        if isinstance(spec.role, roles.FilterRole):
+            # No flush could tell when a recovered filter has read a log as far as it had before.
+            self.varies = envelope.varies or (self.aligns and spec.input.logged)
         self.batches = envelope.batches
         self.has_fixed_time = self.batches is not None or spec.engine == "spark"
         runs = not isinstance(spec.role, roles.PartRole) or spec.role.part.role == KEY_GROUP
@@ -226,6 +230,7 @@ class Merger(Filter):
         super().__init__(spec, envelope)
         self.aligns, self.reorders, self.batches, self.tables = False, True, None, ()
         self.commits = not part.ordered  # recovery would interleave the groups in another way
+        self.varies = envelope.varies
 
 
 def operator_for(spec: StageSpec) -> Operator:

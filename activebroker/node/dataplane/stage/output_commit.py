@@ -15,14 +15,15 @@ from activebroker.events import TypeRegistry, describe, load
 from activebroker.filters.shared import Update
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.node.dataplane.stage.activity import (
     AFTER_OUTPUT,
     INPUT,
     Task,
     blocks,
 )
-from activebroker.node.dataplane.stage.checkpointer import Checkpointer
-from activebroker.node.dataplane.stage.inbox import Item
+from activebroker.node.dataplane.stage.checkpointer import COSTLY_BYTES, Checkpointer
+from activebroker.node.dataplane.stage.inbox import Item, size_of
 from activebroker.node.dataplane.stage.output_policy import OutputPolicy
 from activebroker.node.dataplane.stage.shared_replica import Replica
 from activebroker.protocol.flows import StreamEnded
@@ -40,6 +41,7 @@ class OutputCommit(OutputPolicy):
         self.unsent: list[Item] = []
         self._was_in_step = False  # what is unsent has sequence numbers, from before an upgrade
         self._new = False  # something was made for which no checkpoint has been asked
+        self._new_bytes = 0
         self._saved = False  # what is unsent is in a checkpoint
         # Output that has left, and that the directory has to keep until it is acknowledged: the
         # offsets of its suppliers before and after each round of it.
@@ -47,6 +49,7 @@ class OutputCommit(OutputPolicy):
 
     def made(self, items: list[Item], update: Update | None) -> None:
         self.unsent += items
+        self._new_bytes += sum(map(size_of, items))
         if update is not None and self.replica is not None:
             self.replica.unconfirmed.append(update)
         if items or update:
@@ -63,6 +66,13 @@ class OutputCommit(OutputPolicy):
                 batch = load(registry.resolve(each.type), each.supplier, each.buffers)
                 self.unsent.append(Chunk(batch, upto=each.upto))
 
+    def gathers(self, has_input: bool) -> bool:
+        outlet, checkpointer = self._outlet, self._checkpointer
+        if not (self._new and self.replica is None and outlet.ready and checkpointer.can_commit):
+            return False
+        has_room = self._new_bytes < min(COSTLY_BYTES, STEPS * outlet.room)
+        return has_room and checkpointer.may_postpone(has_input)
+
     def release(self) -> list[Item]:
         if not self._was_in_step:
             return self._release()
@@ -77,7 +87,7 @@ class OutputCommit(OutputPolicy):
         saves = checkpointer.can_commit
         if saves and self._new:
             checkpointer.commit()
-        self._new = False
+        self._new, self._new_bytes = False, 0
         if not saves and self.replica is not None:
             self.replica.send_updates()
         if checkpointer.holds or self.awaits_home or not self.unsent:
@@ -110,12 +120,17 @@ class OutputCommit(OutputPolicy):
         """Output waits for its checkpoint."""
         return bool(self.unsent)
 
-    @blocks(*AFTER_OUTPUT)
+    @blocks(*AFTER_OUTPUT, Task.DEFER, Task.REST)
     def is_unsettled(self) -> bool:
         """Output has not left, or updates of shared objects are not confirmed."""
         return bool(self.unsent or self._new or (self.replica and self.replica.unconfirmed))
 
     @blocks(Task.DEFER, Task.REST)
+    def has_replica(self) -> bool:
+        """The filter has shared objects."""
+        return self.replica is not None
+
+    @blocks(Task.FOLD)
     def is_enabled(self) -> bool:
         """The stage commits its output."""
         return True

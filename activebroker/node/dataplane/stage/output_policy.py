@@ -29,6 +29,10 @@ class OutputPolicy(Activity):
         """Take the output of a run, and its update of shared objects."""
         self.emit(items)
 
+    def gathers(self, has_input: bool) -> bool:
+        """Whether the output that is held back may wait for more."""
+        return False
+
     def release(self) -> list[Item]:
         """The output that was held back and may leave now; the caller emits it."""
         return []

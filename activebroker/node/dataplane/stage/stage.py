@@ -124,11 +124,24 @@ class Stage(Assembly):
             output.emit(self.replay.release())
         if not (output.commits or output.unsent) or self.state is StageState.HOLDING:
             return None
-        output.emit(output.release())
+        if not self._gathers():
+            output.emit(output.release())
         if self.replica is None or (news := self.replica.take_news()) is None:
             return None
         self.scheduler.enter(StageState.MERGING)
         return RunStage(self.spec.id, news=news)
+
+    def _gathers(self) -> bool:
+        """Whether the filter runs again before its output is committed. Nothing else may wait for
+        that output, or overtake it."""
+        if not self.output.unsent or self.operator.calls or self.batcher is not None:
+            return False
+        if self.scheduler.has_due_job or self.changer.is_under_way or self.order.standing.frozen:
+            return False
+        head = self.inbox.items[0][1] if self._next() else None
+        if head is not None and (isinstance(head, Mark) or self.operator.passes(head)):
+            return False
+        return self.output.gathers(head is not None or self.order.standing.more)
 
     def _checkpoint(self) -> SnapshotStage | None:
         """Take a checkpoint, if one is due."""
