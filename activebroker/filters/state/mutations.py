@@ -16,6 +16,7 @@ _MUTATORS = {
 }
 _ATTRIBUTES = "LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR"
 _VARIABLES = "_GLOBAL", "_DEREF", "_FAST"
+_PARTS = "_ATTR", "_SUBSCR", "_SLICE"
 _READS = "CONTAINS_OP", "GET_ITER", "COMPARE_OP", "IS_OP", "POP_JUMP", "JUMP", "TO_BOOL", "UNARY"
 
 
@@ -52,7 +53,7 @@ def uses_in(code: CodeType) -> frozenset[Use]:
                 path = [step.argval[0]]  # whose position it has
             rest = [e for e in chains[_start(last)] if e.offset > last.offset]
             stores = [e for e in (last, *rest) if _is_store(e)]
-            stores = [e for e in stores if e is last or not e.opname.endswith(_VARIABLES)]
+            stores = [e for e in stores if e is last or e.opname.endswith(_PARTS)]
             is_global = "GLOBAL" in step.opname
             if any(e.argval == path[-1] for e in stores):
                 uses.add(Use(is_global, tuple(path), "assigns"))
