@@ -41,7 +41,8 @@ from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.transforms.transform import Transform
 from activebroker.node.group_member import EVERY
 from activebroker.protocol.specs import Ordering
-from activebroker.runtime import Gap, WhenSlow
+from activebroker.runtime import WhenSlow
+from activebroker.runtime.consume.backlog import OnGap
 from predicate_extract import Extraction, Predicate
 
 
@@ -59,6 +60,7 @@ class Channel(Wrapper[blocking.Channel[T]]):
     start_replay = awaited(blocking.Channel.start_replay)
     publish_once = awaited(blocking.Channel.publish_once)
     positions = awaited(blocking.Channel.positions)
+    gaps = awaited(blocking.Channel.gaps)
     reset_group = awaited(blocking.Channel.reset_group)
     delete_group = awaited(blocking.Channel.delete_group)
     forget_device = awaited(blocking.Channel.forget_device)
@@ -262,7 +264,7 @@ class Channel(Wrapper[blocking.Channel[T]]):
         when_slow: WhenSlow = "block",
         keep: int = 10_000,
         patience: float = 10.0,
-        on_gap: Callable[[Gap], object] | None = None,
+        on_gap: OnGap = None,
         since: Since | None = None,
         until: int | None = None,
         follow: bool = True,

@@ -19,7 +19,8 @@ from activebroker.fabric.requests.since import Since
 from activebroker.fabric.table_handle import Key
 from activebroker.fabric.type_hints import Record
 from activebroker.protocol.specs import Ordering
-from activebroker.runtime import Gap, WhenSlow
+from activebroker.runtime import WhenSlow
+from activebroker.runtime.consume.backlog import OnGap
 from activebroker.spark import SparkPlace
 from predicate_extract import Predicate
 
@@ -105,7 +106,7 @@ class Fabric(CloseableWrapper[blocking.Fabric]):
         when_slow: WhenSlow = "block",
         keep: int = 10_000,
         patience: float = 10.0,
-        on_gap: Callable[[Gap], object] | None = None,
+        on_gap: OnGap = None,
     ) -> Opening[Subscription[Any]]:
         """Subscribe across channels, as `activebroker.Fabric.subscribe` does."""
         if callback is not None:

@@ -17,6 +17,7 @@ from activebroker.core.timeouts import CLOSE_TIMEOUT
 from activebroker.events import Event
 from activebroker.fabric.failure_log import FailureLog
 from activebroker.fabric.subscription import Batches, NamedSubscription
+from activebroker.runtime import Gap
 from activebroker.spark import SparkPlace
 
 log = logging.getLogger(__name__)
@@ -55,6 +56,11 @@ class Subscription(CloseableWrapper[blocking.Subscription[T_co]]):
     def dropped(self) -> int:
         """How many events were dropped, as `when_slow` says, since this consumer was slow."""
         return self.sync.dropped
+
+    @property
+    def gaps(self) -> list[Gap]:
+        """The last 1,000 gaps that the fabric has reported to it; see also `dropped`."""
+        return self.sync.gaps
 
     @property
     def errors(self) -> FailureLog:

@@ -69,6 +69,11 @@ class Cause(StrEnum):
     NO_CHECKPOINT = "no_checkpoint"
     QUARANTINE = "quarantine"  # its budget of deaths is used up
     NO_PLACE = "no_place"  # no process that may run it has taken it
+    # Gaps
+    SLOW_CONSUMER = "slow_consumer"  # `when_slow` has dropped the events
+    CONSUMER_AWAY = "consumer_away"  # the subscription's process was cut off from the fabric
+    SUPPLIER_AWAY = "supplier_away"  # the supplier's process was
+    SEVERAL = "several"  # gaps with different causes were merged
     # Requests that are never carried out
     IS_LOG = "is_log"
     NOT_PORTABLE = "not_portable"  # the source or sink is bound to its machine or process
@@ -189,6 +194,13 @@ class CommitRefused(ActiveBrokerError):
 
 class SlowConsumer(ActiveBrokerError):
     """A subscription with `when_slow="disconnect"` was cut off: its events had waited too long."""
+
+
+class GapDetected(ActiveBrokerError):
+    """A subscription with `on_gap="raise"` has a gap; `details` has its range, as in `Gap`.
+
+    Iterate again to continue after the gap.
+    """
 
 
 class PayloadRefused(ActiveBrokerError):

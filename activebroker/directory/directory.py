@@ -25,7 +25,7 @@ from activebroker.directory.access.permissions import Permissions
 from activebroker.directory.durability import stored_requests
 from activebroker.directory.durability.copies import Copies
 from activebroker.directory.durability.resumption import Resumption
-from activebroker.directory.engine import devices
+from activebroker.directory.engine import devices, gaps
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done, Outside
 from activebroker.directory.engine.request_queue import (
@@ -71,6 +71,7 @@ from activebroker.directory.tables.tables import Tables
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.devices import ForgetDevice, ReportSpool
 from activebroker.protocol.flows import FlowDropped
+from activebroker.protocol.gaps import GapFound, ReadGaps
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
 from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, LettersPosted, ReadLetters, ReplayLetters
@@ -241,6 +242,8 @@ class Directory:
                 self.tables.sync(caller, body, done)
             case ReadLetters():
                 dead_letters.read(self.context, body, done)
+            case ReadGaps(channel):
+                gaps.read(self.context, channel, caller, done)
             case CommitSource():
                 self._sources.commit(body, done)
             case ReportAnswer():
@@ -454,6 +457,8 @@ class Directory:
                 self._checkpoints.taken(body)
             case LettersPosted():
                 dead_letters.posted(self.context, body)
+            case GapFound(gap):
+                gaps.found(self.context, gap)
             case OutletDrained(outlet, stopped):
                 self._teardown.drained(outlet, stopped)
             case FlowRefused(node, flow, outlet):

@@ -28,6 +28,7 @@ from activebroker.io import Sink, Source
 from activebroker.matching.offers import Offer
 from activebroker.node.group_member import EVERY, Options
 from activebroker.protocol.devices import ForgetDevice
+from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.requests import (
     OpenSupplier,
     Subscribe,
@@ -35,6 +36,7 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.specs import CAUSAL, Ordering
 from activebroker.runtime import EventQueue, Gap, PublishBuffer, SlowPolicy, WhenSlow
+from activebroker.runtime.consume.backlog import OnGap, gap_of
 from predicate_extract import Predicate
 
 
@@ -186,7 +188,7 @@ class Endpoints(Generic[T]):
         when_slow: WhenSlow = "block",
         keep: int = 10_000,
         patience: float = 10.0,
-        on_gap: Callable[[Gap], object] | None = None,
+        on_gap: OnGap = None,
         since: Since | None = None,
         until: int | None = None,
         follow: bool = True,
@@ -231,6 +233,9 @@ class Endpoints(Generic[T]):
           `on_gap` with a Gap at the point where they are missing.
         - "disconnect": as "block", but the subscription is cut off when an event has waited for
           `patience` seconds. Iteration then raises SlowConsumer, after the events that have come.
+
+        `on_gap` is also called when the fabric reports that events are missing or repeated. With
+        `on_gap="raise"`, iteration raises GapDetected instead, and can continue.
 
         Raises InvalidSubscription, UnknownField, Closed; iteration raises NotInLog if the events
         that come next are no longer kept, and InvalidSubscription if a sequence number fits several
@@ -282,6 +287,14 @@ class Endpoints(Generic[T]):
         """
         found = self._membership.find_log(self.name, timeout)
         return range(found.first, found.next)
+
+    def gaps(self, timeout: float = REQUEST_TIMEOUT) -> list[Gap]:
+        """Return the gaps of this channel and of the channels that feed it, oldest first.
+
+        They stay readable after the channel is closed. Raises UnknownChannel once the fabric has
+        forgotten the channel, and DeadlineExceeded.
+        """
+        return [gap_of(each) for each in self._membership.request(ReadGaps(self.name), timeout)]
 
     def reset_group(self, name: str, *, since: Since | None) -> None:
         """Move a named subscription or consumer group to another position in the log.

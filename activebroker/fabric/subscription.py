@@ -20,6 +20,7 @@ from activebroker.fabric.shutdown import Closeable, time_left
 from activebroker.filters import Failure
 from activebroker.protocol.requests import Unsubscribe
 from activebroker.runtime import EventQueue, turn
+from activebroker.runtime.consume.backlog import Gap
 from activebroker.runtime.consume.group_queue import GroupQueue
 from activebroker.spark import SparkPlace
 
@@ -86,6 +87,11 @@ class Subscription(Closeable, Bound, Generic[T_co]):
     def dropped(self) -> int:
         """How many events were dropped, as `when_slow` says, since this consumer was slow."""
         return self._queue.dropped
+
+    @property
+    def gaps(self) -> list[Gap]:
+        """The last 1,000 gaps that the fabric has reported to it; see also `dropped`."""
+        return list(self._queue.gaps)
 
     def batches(self) -> Batches:
         """Iterate over batches instead of events; `batch.columns` is a pyarrow RecordBatch.

@@ -13,7 +13,8 @@ from activebroker.fabric.requests.since import fields_of, wanted
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.subscription import Subscription
 from activebroker.protocol.requests import SubscribeAcross, Unsubscribe
-from activebroker.runtime import Gap, SlowPolicy, WhenSlow
+from activebroker.runtime import SlowPolicy, WhenSlow
+from activebroker.runtime.consume.backlog import OnGap
 from activebroker.runtime.consume.wildcard_queue import WildcardQueue
 from predicate_extract import Predicate
 
@@ -43,7 +44,7 @@ class WildcardSubscriber:
         when_slow: WhenSlow = "block",
         keep: int = 10_000,
         patience: float = 10.0,
-        on_gap: Callable[[Gap], object] | None = None,
+        on_gap: OnGap = None,
     ) -> Subscription[Any]:
         """Subscribe to all present and future channels that match a pattern, such as "plant.*".
 

@@ -92,7 +92,7 @@ class Subscriber:
             follow=wanted.follow,
             when_slow="drop_oldest" if drops else "block",
             keep=wanted.keep,
-            on_gap=self._gaps.append if drops else None,
+            on_gap=self._gaps.append,
         )
 
     def close(self) -> None:
@@ -160,9 +160,10 @@ class Subscriber:
                     queue.attend()
                     return False
                 self._outbox.sort()  # what was offered before; no more is until the queue is empty
-                if (batch := queue.batch(ROWS)) is not None:
-                    while self._gaps:
-                        ready.append(self._gap(self._gaps.pop(0)))
+                batch = queue.batch(ROWS)
+                while self._gaps:
+                    ready.append(self._gap(self._gaps.pop(0)))
+                if batch is not None:
                     ready += self._outbox.encoded(batch)
                     cost += BATCH + batch.num_rows + (batch.nbytes >> 10)
         except ActiveBrokerError as error:
@@ -174,6 +175,9 @@ class Subscriber:
         return ended
 
     def _gap(self, gap: Gap) -> Message:
+        if gap.cause != Cause.SLOW_CONSUMER:
+            names = "count", "seqs", "cause", "channel", "supplier", "first", "last", "repeated"
+            return notice("gap", **{name: getattr(gap, name) for name in names})
         self._dropped(gap.count)
         if self._wanted.when_slow == "disconnect":
             raise SlowConsumer(

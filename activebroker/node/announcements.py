@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
+
 from activebroker.core.errors import (
     ProtocolError,
 )
 from activebroker.node import records_copy
 from activebroker.node.components import Components
+from activebroker.node.effects import DeliverGap
 from activebroker.protocol.copies import OpenCopy, WriteCopy
+from activebroker.protocol.gaps import GapNotice
 from activebroker.protocol.members import FlowPermitted, InvitedChanged
 from activebroker.protocol.messages import (
     ExpectFlow,
@@ -16,12 +20,15 @@ from activebroker.protocol.messages import (
 )
 from activebroker.protocol.routing import ClientsChanged, PathsChanged
 
+log = logging.getLogger(__name__)
+
 Announcement = (
     MembersChanged
     | InvitedChanged
     | FlowPermitted
     | ExpectFlow
     | Greet
+    | GapNotice
     | ClientsChanged
     | PathsChanged
     | OpenCopy
@@ -50,5 +57,8 @@ def take_announcement(node: Components, source: str, body: Announcement) -> None
         case ExpectFlow(spec, recovers):
             node.inlets.expect(spec, recovers)
             node.peers.greet(spec.source, node.context.now)
+        case GapNotice(gap, inlets):
+            log.warning("%s", gap)
+            node.context.effects += [DeliverGap(inlet, gap) for inlet in inlets]
         case Greet(peer):
             node.peers.greet(peer, node.context.now)

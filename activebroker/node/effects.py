@@ -24,6 +24,7 @@ from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.protocol.copies import ToCopy
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.sources import SourceOrder
@@ -97,6 +98,13 @@ class ExtendSubscription(Struct, frozen=True):
     whole: int
     inlet: int
     channel: str
+
+
+class DeliverGap(Struct, frozen=True):
+    """Report a gap to a subscription, after the events that it has been given."""
+
+    inlet: int
+    gap: GapRecord
 
 
 class EndSubscription(Struct, frozen=True):
@@ -388,6 +396,7 @@ Effect = (
     | Knock
     | Deliver
     | DeliverShared
+    | DeliverGap
     | Advance
     | SwitchSubscription
     | ExtendSubscription

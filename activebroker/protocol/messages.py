@@ -33,6 +33,7 @@ from activebroker.protocol.flows import (
     StreamEnded,
     TypeAnnounced,
 )
+from activebroker.protocol.gaps import GapFound, GapNotice
 from activebroker.protocol.letters import LettersPosted, Replayed
 from activebroker.protocol.members import BreachSeen, FlowPermitted, InvitedChanged
 from activebroker.protocol.orders import (
@@ -276,6 +277,7 @@ ToDirectory = (
     | RoutesChanged
     | FromCopy
     | BreachSeen
+    | GapFound
 )
 
 Body = (
@@ -341,6 +343,8 @@ Body = (
     | ExpectFlow
     | InvitedChanged
     | FlowPermitted
+    | GapFound
+    | GapNotice
     | BreachSeen
     | CountersChanged
     | Fragment

@@ -7,6 +7,7 @@ from activebroker.filters import Envelope
 from activebroker.filters.shipping.delta import Delta
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.devices import Count, ForgetDevice, ReportSpool, SpoolId
+from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
@@ -312,6 +313,7 @@ Question = (
     | SyncTable
     | ReadTable
     | ReadLetters
+    | ReadGaps
     | DescribeFilter
     | CommitSource
     | ReportSpool

@@ -26,6 +26,7 @@ from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.connectors.paced_writer import PacedWriter
 from activebroker.runtime.connectors.sink_target import SinkTarget
 from activebroker.runtime.connectors.source_threads import Driver, SourceThreads
+from activebroker.runtime.consume.backlog import gap_of
 from activebroker.runtime.consume.subscriptions import Subscriptions
 from activebroker.runtime.data_directory import DataWriter
 from activebroker.runtime.publish.supplies import Supplies
@@ -80,6 +81,9 @@ class EffectDispatcher:
                 self.subscriptions.deliver(effect)
             case effects.DeliverShared():
                 self._deliver_shared(effect, node)
+            case effects.DeliverGap(inlet, gap):
+                if (queue := self.subscriptions.queues.get(inlet)) is not None:
+                    queue.put_gap(gap_of(gap))
             case effects.Advance():
                 self.subscriptions.advance(effect)
             case effects.LoadStage(stage):

@@ -28,6 +28,7 @@ from activebroker.events import JSON, TypeDescription, TypeRegistry
 from activebroker.filters import Envelope
 from activebroker.protocol.allow_list import Rule, has_pickles, rule_of
 from activebroker.protocol.devices import ForgetDevice
+from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.letters import ReadLetters
 from activebroker.protocol.members import ADMIN, BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, ended
@@ -167,6 +168,8 @@ class _Check:
                 self._own_filter(body, name)
             case Rule.ANY_ROLE if isinstance(body, OpenChannel):
                 self._open(body)
+            case Rule.ANY_ROLE if isinstance(body, ReadGaps):
+                self._channel(name, SUBSCRIBE, PUBLISH, DERIVE)
             case Rule.ANY_ROLE:
                 self._channel(name, SUBSCRIBE, PUBLISH, DERIVE)
                 return replace(body, direct=False)  # a store knows nothing of roles and rights

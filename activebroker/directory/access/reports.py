@@ -8,8 +8,10 @@ from activebroker.core.names import member_of
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.move_plan import PlannedMove
 from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.names import serving
 from activebroker.protocol.allow_list import has_pickles
 from activebroker.protocol.blocks import blocks_of
+from activebroker.protocol.gaps import GapFound
 from activebroker.protocol.letters import LettersPosted
 from activebroker.protocol.messages import (
     CheckpointTaken,
@@ -55,6 +57,14 @@ def counts(context: Context, moves: Mapping[int, PlannedMove], source: str, body
             return is_own(name)
         case PinTables(name):  # a channel that is closed may be forgotten
             return is_own(name) or name not in graph.channels
+        case GapFound(gap):
+            if (channel := graph.channels.get(gap.channel)) is None:
+                return False
+            if gap.consumer:
+                nodes = (each.node for each in serving(channel).inlets.values())
+                return gap.consumer == source and source in nodes
+            own = channel.root.outlet(gap.supplier)
+            return is_own(gap.channel) or (own is not None and own.node == source)
         case OutletDrained(id):
             outlet = context.outlet(id)
             return outlet is not None and outlet.node == source

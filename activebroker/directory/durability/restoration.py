@@ -18,6 +18,7 @@ from activebroker.directory.persistence.format import (
     CHANNEL,
     CHECKPOINT,
     CUT,
+    GAPS,
     LARGE_STATE,
     LOADED,
     MOVED,
@@ -39,6 +40,7 @@ from activebroker.directory.plans.plan import PartialRole, Step, install, role_b
 from activebroker.filters import Envelope
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.copies import CODE
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.history import Answer
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, Role, SinkRole
 from activebroker.protocol.specs import UNPLACED, Checkpoint, Cut, Had, Offsets, SavedOutput
@@ -80,6 +82,8 @@ def restore(context: Context) -> dict[Channel, list[int]]:
             channel.versions = channel.parent.versions
         else:
             channel.versions = list(each.versions or ())
+        if (gaps := records.of(GAPS, name).get("")) is not None:
+            channel.gaps = decode(gaps, type=tuple[GapRecord, ...])
         graph.channels[name] = channel
         restored[channel] = []
         context.recorder.adopt(channel)

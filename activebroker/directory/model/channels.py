@@ -31,6 +31,7 @@ from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.interest import interest_of
 from activebroker.matching.rights import narrowed
 from activebroker.protocol.devices import Device
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.history import Answer
 from activebroker.protocol.roles import FilterRole, Role
 from activebroker.protocol.specs import (
@@ -119,6 +120,7 @@ class _Channel:
     versions: list[TypeDescription] = field(default_factory=list)
     remains: Remains | None = None  # its dead letters, once it is closed
     watchers: tuple[Member, ...] = field(default=(), kw_only=True)  # see `failure_reports.py`
+    gaps: tuple[GapRecord, ...] = field(default=(), kw_only=True)  # see `engine/gaps.py`
 
     @property
     def known_as(self) -> str:

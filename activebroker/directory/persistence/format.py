@@ -27,6 +27,7 @@ CHANNEL = "channel"
 CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
 SUBSCRIBER, ABSENT, RETURNED, SHARED = "subscriber", "absent", "returned", "shared"
 CUT = "cut"
+GAPS = "gaps"  # all `GapRecord`s of a channel
 ANSWER = "answer"  # an `Answer` to a filter, by supplier
 DEVICE = "device"  # a `Device`, by supplier
 STRETCHES, LOADED = "stretches", "loaded"  # of a filter that reads tables

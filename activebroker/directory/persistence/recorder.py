@@ -19,6 +19,7 @@ from activebroker.directory.persistence.format import (
     CHANNEL,
     CHECKPOINT,
     CUT,
+    GAPS,
     LARGE_STATE,
     LOADED,
     MOVED,
@@ -78,6 +79,7 @@ class Recorder:
             is_new = each not in self._known
             self._known.setdefault(each, None)
             self.update(each)
+            self.gaps(each)
             if is_new and isinstance(each, Derived):
                 self.checkpoint(each)
                 self.loaded(each)
@@ -146,6 +148,10 @@ class Recorder:
         records.replace(STATE, name, small)
         records.replace(LARGE_STATE, name, large)
         records.replace(BLOCK, name, dict.fromkeys(blocks_of(now.state), b""))
+
+    def gaps(self, channel: Channel) -> None:
+        if channel.gaps and channel in self._known:
+            self._records.put(GAPS, channel.name, "", encode(channel.gaps))
 
     def cuts(self, channel: Partitioner, cuts: Iterable[Cut]) -> None:
         """A partitioner has made these cuts."""

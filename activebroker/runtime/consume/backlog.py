@@ -4,30 +4,71 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
+from datetime import UTC, datetime
 from typing import Literal, get_args
 
 from msgspec import Struct
 
-from activebroker.core.errors import InvalidSubscription, suggestion
+from activebroker.core.errors import Cause, GapDetected, InvalidSubscription, suggestion
 from activebroker.core.limits import MAX_BACKLOG_BYTES
 from activebroker.events import Batch
+from activebroker.protocol.gaps import GapRecord
 
 WhenSlow = Literal["block", "drop_oldest", "drop_newest", "disconnect"]
 
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """A run of events that were dropped."""
+    """A range of events that did not arrive exactly once.
+
+    `cause` is a `Cause`. With "slow_consumer", `when_slow` has dropped `count` events, and `seqs`
+    has the first and the last sequence number of each supplier.
+
+    With any other cause, the events `first` to `last` of `supplier`, or their results, may be
+    missing in `channel` and below it. If `repeated` is true, they may have arrived twice instead.
+    An empty `supplier` stands for all, and `last` is None if the end is not known. If both are
+    known, `seqs` has the range and `count` its length; otherwise they are empty and 0.
+    `consumer` names a process if only its subscription is affected. `time` is that of the report.
+    """
 
     count: int
     seqs: dict[str, tuple[int, int]]  # by supplier, the first and the last sequence number
+    cause: str = Cause.SLOW_CONSUMER.value
+    channel: str = ""
+    supplier: str = ""
+    first: int = 0
+    last: int | None = None
+    repeated: bool = False
+    consumer: str = ""
+    time: datetime | None = None
 
     def __add__(self, later: Gap) -> Gap:
         seqs = dict(self.seqs)
         for supplier, (first, last) in later.seqs.items():
             seqs[supplier] = seqs.get(supplier, (first, last))[0], last
-        return Gap(self.count + later.count, seqs)
+        cause = self.cause if self.cause == later.cause else Cause.SEVERAL.value
+        return Gap(self.count + later.count, seqs, cause, repeated=self.repeated and later.repeated)
+
+
+OnGap = Callable[[Gap], object] | Literal["raise"] | None
+
+
+def gap_of(record: GapRecord) -> Gap:
+    supplier, first, last = span = record.supplier, record.first, record.last
+    count, seqs = 0, {}
+    if supplier and last is not None:
+        count, seqs = last - first + 1, {supplier: (first, last)}
+    time = datetime.fromtimestamp(record.time, UTC) if record.time else datetime.now(UTC)
+    rest = record.repeated, record.consumer, time
+    return Gap(count, seqs, record.cause, record.channel, *span, *rest)
+
+
+def error_of(gap: Gap, channel: str) -> GapDetected:
+    details = asdict(gap) | {"channel": gap.channel or channel}
+    del details["seqs"], details["time"]
+    text = GapRecord(details["channel"], gap.cause, gap.supplier, gap.first, gap.last, gap.repeated)
+    return GapDetected(f"The subscription has a gap: {text}. Iterate again to continue.", **details)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +81,7 @@ class SlowPolicy:
     when_slow: WhenSlow = "block"
     keep: int = 10_000  # events
     patience: float = 10.0  # seconds
-    on_gap: Callable[[Gap], object] | None = None
+    on_gap: OnGap = None
     drops: bool = field(init=False)
     disconnects: bool = field(init=False)
 
@@ -54,6 +95,8 @@ class SlowPolicy:
             raise InvalidSubscription(f"keep is a number of events above 0, not {self.keep!r}.")
         if not (isinstance(self.patience, int | float) and self.patience > 0):
             raise InvalidSubscription(f"patience is in seconds, above 0, not {self.patience!r}.")
+        if isinstance(self.on_gap, str) and self.on_gap != "raise":
+            raise InvalidSubscription(f"on_gap is a function or 'raise', not {self.on_gap!r}.")
         set_ = object.__setattr__  # it is frozen
         set_(self, "drops", self.when_slow in ("drop_oldest", "drop_newest"))
         set_(self, "disconnects", self.when_slow == "disconnect")

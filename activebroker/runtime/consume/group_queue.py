@@ -81,6 +81,7 @@ class GroupQueue(EventQueue):
         source.unreadable = lambda batch, rows: self.unreadable(batch, rows)
         source.undecided = self.warn_once
         source.attend = self._arrived
+        source.gaps, source._notices = self.gaps, self._notices  # they outlast a source
         return source
 
     def drop_source(self) -> None:

@@ -24,7 +24,7 @@ from activebroker.matching.operands import Objects
 from activebroker.node.dataplane.flow.window import STEP_SECONDS, TRICKLE_BYTES
 from activebroker.protocol.specs import Since
 from activebroker.runtime.condition import Condition
-from activebroker.runtime.consume.backlog import QueuedBatch, SlowPolicy, backlog_of
+from activebroker.runtime.consume.backlog import Gap, QueuedBatch, SlowPolicy, backlog_of, error_of
 from activebroker.runtime.consume.handout import Handout, Report
 from activebroker.runtime.threads.pool import POOL
 from predicate_extract import TRUE
@@ -38,6 +38,7 @@ FIRST_ROWS = 16  # of a piece, and how much more each next one may have
 SHARED = -1  # in place of a flow, for the rows of a shared stream: their credit is given back
 BEHIND_BYTES = 256 << 10  # of such rows
 LONE_BYTES = 64 << 10  # of a single event that may skip the queue
+MOST_GAPS = 1000  # that a subscription keeps apart
 MOST_LISTED = 64  # batches that may wait as lists, which take several times the memory of columns
 
 
@@ -60,7 +61,7 @@ class EventQueue:
         *("_rows_ahead", "_shared_in", "_shared_out", "_takes", "_unpaid", "_unreadable"),
         *("_unreported", "ahead", "attend", "called", "channel", "inlet", "interest", "offer"),
         *("offer_rows", "policy", "reached", "rows", "since", "switched", "type", "unbounded"),
-        *("undecided", "fields", "timeout", "__dict__", "__weakref__"),
+        *("undecided", "fields", "timeout", "gaps", "_notices", "__dict__", "__weakref__"),
     )
 
     def __init__(
@@ -115,6 +116,8 @@ class EventQueue:
         self._hand = threading.Lock()  # held to change the batch in hand
         self.ahead: deque[Batch] = deque()  # the further pieces of that batch
         self._backlog = backlog_of(self.policy)
+        self.gaps: list[Gap] = []  # the latest that the fabric has reported
+        self._notices: list[tuple[float, Gap]] = []  # for `on_gap`, each with when it came
 
     @property
     def dropped(self) -> int:
@@ -192,6 +195,21 @@ class EventQueue:
             self._report(flow, nbytes)
         elif self.unbounded and flow != SHARED:
             self._consumed(flow, nbytes)  # the node ignores what is reported twice
+
+    def put_gap(self, gap: Gap) -> None:
+        """Report a gap after the batches that wait."""
+        with self._lock:
+            self.gaps.append(gap)
+            del self.gaps[:-MOST_GAPS]
+            if self.policy.on_gap is None:
+                return
+            since = time.monotonic()
+            if len(self._notices) >= MOST_GAPS:
+                since, earlier = self._notices.pop()
+                gap = earlier + gap
+            self._notices.append((since, gap))
+            self._changed.notify_all()
+        self.attend()
 
     @property
     def is_behind(self) -> bool:
@@ -326,15 +344,13 @@ class EventQueue:
     def empty(self) -> bool:
         """Whether there is nothing to take."""
         with self._lock:
-            return not (len(self._backlog.waiting) or self.ahead or length_hint(self.rows))
+            return not (self._has_items() or self.ahead or length_hint(self.rows))
 
     @property
     def idle(self) -> bool:
         """Whether there is nothing to take, and the stream has not ended."""
         with self._lock:
-            return not (
-                self._ended or self._backlog.waiting or self.ahead or length_hint(self.rows)
-            )
+            return not (self._has_changed() or self.ahead or length_hint(self.rows))
 
     def position(self, flows: Collection[int], supplier: str) -> object:
         """A value that changes with each event that is read. None unless events of this supplier
@@ -345,27 +361,36 @@ class EventQueue:
         return None
 
     def _has_changed(self) -> bool:
-        return self._ended or len(self._backlog.waiting) > 0
+        return self._ended or self._has_items()
+
+    def _has_items(self) -> bool:
+        return bool(self._backlog.waiting or self._notices)
 
     def _judge(self, came: bool, patience: float | None) -> bool:
         if not came:
             raise DeadlineExceeded(f"No event came for {patience:g} s on channel {self.channel!r}.")
-        if len(self._backlog.waiting) > 0:
+        if self._has_items():
             return True
         if self._error is not None:
             raise self._error.with_traceback(None)  # it may be raised many times
         return not self._ended
 
     def _take(self, rows: int | None) -> QueuedBatch | None:
-        if not self._backlog.waiting and self._backlog.gap is None:  # as after most batches
+        if not self._has_items() and self._backlog.gap is None:  # as after most batches
             return None
         while True:
             with self._lock:
                 gap = self._backlog.take_gap() if self.policy.drops else None
+                if gap is None and self._notices:
+                    oldest = self._backlog.oldest
+                    if oldest is None or self._notices[0][0] <= oldest:
+                        _, gap = self._notices.pop(0)
                 taken = None if gap else self._backlog.take(rows)
                 self._takes += 1
             if gap is None:
                 break
+            if isinstance(self.policy.on_gap, str):
+                raise error_of(gap, self.channel)
             if self.policy.on_gap is not None:
                 self.policy.on_gap(gap)
         return taken

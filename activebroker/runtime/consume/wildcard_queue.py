@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch
 from activebroker.events.channel_batch import ChannelBatch
 from activebroker.events.small_batch import in_columns
+from activebroker.runtime.consume.backlog import Gap
 from activebroker.runtime.consume.queue import MOST_LISTED, SHARED, EventQueue
 
 
@@ -60,6 +62,10 @@ class Part(EventQueue):
             batch = in_columns(batch)
         if not whole.ended:
             whole.put(flow, ChannelBatch(batch, self.channel), nbytes, certain)
+
+    def put_gap(self, gap: Gap) -> None:
+        seqs = {f"{self.channel}/{supplier}": span for supplier, span in gap.seqs.items()}
+        self._whole.put_gap(replace(gap, seqs=seqs))
 
     def attach(self, consumed: Callable[[int, int], None]) -> None:
         self._flows = set()

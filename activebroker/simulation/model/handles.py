@@ -11,6 +11,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.events import Batch
 from activebroker.events.positioned import Positions
 from activebroker.matching.chunk import rows_in
+from activebroker.protocol.gaps import GapRecord
 
 
 class Answered:
@@ -79,6 +80,7 @@ class Intake:
         self.batches: list[Batch] = []
         self.times: list[float] = []  # at which they came
         self.positioned: list[tuple[Batch, Positions]] = []  # those that came from a log
+        self.gaps: list[GapRecord] = []  # that it was told of
         self.ended = False
         self.ended_at = math.inf  # when the node ended it
         self.error: ActiveBrokerError | None = None

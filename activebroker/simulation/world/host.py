@@ -423,6 +423,11 @@ class Host:
                 self._has_left[effect.inlet] = True
             world.soon(due - now, lambda _: self.give(consumed))
 
+    def _deliver_gap(self, effect: fx.DeliverGap) -> None:
+        if (intake := self.intakes.get(effect.inlet)) is not None and not intake.ended:
+            self.world.counts["gaps delivered"] += 1
+            intake.gaps.append(effect.gap)
+
     def _advance(self, effect: fx.Advance) -> None:
         if (intake := self.intakes.get(effect.inlet)) is not None:
             intake.advance(effect.position)
@@ -547,6 +552,7 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.Transmit: Host._transmit,
     fx.Deliver: Host._deliver,
     fx.DeliverShared: Host._deliver_shared,
+    fx.DeliverGap: Host._deliver_gap,
     fx.Advance: Host._advance,
     fx.SwitchSubscription: lambda host, effect: host.switches.pop(effect.inlet)(),
     fx.ExtendSubscription: lambda host, effect: host.intakes.update({effect.inlet: Intake(None)}),

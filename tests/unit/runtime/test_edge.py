@@ -32,6 +32,7 @@ from activebroker.node.effects import (
     CancelTimer,
     ChangeFilter,
     Deliver,
+    DeliverGap,
     DeliverShared,
     Depart,
     DrainSupplier,
@@ -361,7 +362,7 @@ def test_for_each_effect_it_is_settled_what_its_failure_costs() -> None:
     assert instead(DriveSource(3, None), {}, Planted()) == [SourceDriven(3)]
     assert instead(ExtendSubscription(1, 2, "x"), {}, Planted()) == [InletClosed(2), InletClosed(1)]
     others = LoadStage, Deliver, DeliverShared, SwitchSubscription, ExtendSubscription, DriveSource
-    assert {*stage, *others, *node} == set(Effect.__args__)
+    assert {*stage, *others, DeliverGap, *node} == set(Effect.__args__)
     assert instead(CancelTimer("x"), {}, Planted()) is None
 
 

@@ -12,6 +12,7 @@ from activebroker.node.effects import (
     AppendLog,
     ChangeFilter,
     Deliver,
+    DeliverGap,
     DeliverShared,
     DriveSource,
     Effect,
@@ -53,7 +54,7 @@ def instead(
     """
     text = f"{type(error).__name__}: {error}"
     match effect:
-        case Deliver(inlet) | SwitchSubscription(_, inlet):
+        case Deliver(inlet) | DeliverGap(inlet) | SwitchSubscription(_, inlet):
             return [InletClosed(inlet)]
         case ExtendSubscription(whole, inlet):
             return [InletClosed(inlet), InletClosed(whole)]

@@ -1,0 +1,176 @@
+"""Records the gaps of channels, and reports them to programs.
+
+A gap is kept once, at the channel where it arises. It counts for all channels below that one.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import ActiveBrokerError, Cause
+from activebroker.core.names import member_of
+from activebroker.core.streams import supplier_in
+from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.model.channels import Channel, Derived, Inlet
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.names import channel_named
+from activebroker.directory.model.roles import Keeper, Sequencer
+from activebroker.protocol.gaps import MOST_RECORDS, GapNotice, GapRecord
+from activebroker.protocol.members import DERIVE, SUBSCRIBE
+
+log = logging.getLogger(__name__)
+
+
+def report(
+    context: Context,
+    channel: Channel,
+    cause: str,
+    supplier: str = "",
+    first: int = 0,
+    last: int | None = None,
+    *,
+    repeated: bool = False,
+    only: Inlet | None = None,
+) -> None:
+    """Store a gap with the other changes of this input, and report it to the channel's owner and
+    to the subscriptions at and below the channel, or `only` to one. See `GapRecord`."""
+    if last is not None and last < first:
+        return
+    channel, consumer = _holder(channel), "" if only is None else only.node
+    gap = GapRecord(
+        channel.name, str(cause), supplier_in(supplier), first, last, repeated, consumer
+    )
+    gap = _record(context, channel, gap)
+    notices: dict[tuple[str, GapRecord], list[int]] = {}
+    for each, inlet in (
+        _subscriptions(context.graph, channel) if only is None else [(channel, only)]
+    ):
+        notices.setdefault((inlet.node, shown(context, gap, each, inlet.node)), []).append(inlet.id)
+    owners = [each.name for each in channel.watchers if context.members.get(each.name) == each]
+    owners += [channel.owner] if isinstance(channel, Derived) else []
+    for node in owners if only is None else ():
+        notices.setdefault((node, shown(context, gap, channel, node)), [])
+    if all(node != context.me for node, _ in notices):
+        log.warning("%s", gap)
+    for (node, visible), inlets in notices.items():
+        if node in context.members:
+            context.tell(node, GapNotice(visible, tuple(inlets)))
+
+
+def found(context: Context, gap: GapRecord) -> None:
+    """Take a node's report. The node has told a `consumer` itself."""
+    if (channel := context.graph.channels.get(gap.channel)) is None:
+        log.warning("%s", gap)
+    elif gap.consumer:
+        _record(context, _holder(channel), gap)
+    else:
+        span = gap.supplier, gap.first, gap.last
+        report(context, channel, gap.cause, *span, repeated=gap.repeated)
+
+
+def gaps_of(graph: Graph, channel: Channel) -> list[GapRecord]:
+    """The gaps of a channel and of the channels and tables that feed it, oldest first."""
+    lineage = [channel := _holder(channel)]
+    for each in lineage:
+        if isinstance(each, Derived):
+            tables = (graph.channels.get(table.name) for table in each.envelope.tables)
+            lineage += [e for e in (*each.sources, *tables) if e is not None and e not in lineage]
+    above = (gap for each in lineage[1:] for gap in each.gaps if not gap.consumer)
+    return sorted((*above, *channel.gaps), key=lambda gap: gap.number)
+
+
+def read(context: Context, name: str, caller: str, done: Done) -> None:
+    try:
+        channel = context.graph.channels.get(name) or channel_named(context.graph, name)
+    except ActiveBrokerError as error:
+        done(None, error)
+    else:
+        done(visible_to(context, gaps_of(context.graph, channel), channel, caller), None)
+
+
+def visible_to(
+    context: Context, gaps: list[GapRecord], channel: Channel, node: str
+) -> list[GapRecord]:
+    """These gaps as a process may see them. A member does not see other members' subscriptions."""
+    own = (e for e in gaps if not e.consumer or member_of(node) in ("", member_of(e.consumer)))
+    return [shown(context, each, channel, node) for each in own]
+
+
+def shown(context: Context, gap: GapRecord, channel: Channel, node: str) -> GapRecord:
+    """A gap as a reader of `channel` may see it. Suppliers and ranges describe rows, so a member
+    gets them only if it may read all rows of the gap's channel."""
+    if not (member := member_of(node)):
+        return gap
+    invited, origin = context.invited.get(member), context.graph.channels.get(gap.channel)
+    if invited is not None and not invited.where:
+        is_own = isinstance(origin, Derived) and origin.envelope.author == member
+        if is_own or any(invited.may(role, gap.channel) for role in (SUBSCRIBE, DERIVE)):
+            return gap
+    return replace(gap, channel=channel.known_as, supplier="", first=0, last=None, reports=1)
+
+
+def _holder(channel: Channel) -> Channel:
+    """The channel by which users know a step."""
+    if isinstance(channel, Sequencer):
+        return channel.parent
+    return channel.whole if isinstance(channel, Derived) and channel.hidden else channel
+
+
+def _subscriptions(graph: Graph, top: Channel) -> Iterator[tuple[Channel, Inlet]]:
+    ahead, seen = [top], {top}
+    for channel in ahead:
+        readers = graph.readers(channel.name) if isinstance(channel, Keeper) else ()
+        for each in (*graph.children(channel), *readers):
+            if each not in seen:
+                seen.add(each)
+                ahead.append(each)
+        yield from ((channel, each) for each in channel.inlets.values() if each.makes is None)
+
+
+def _record(context: Context, channel: Channel, gap: GapRecord) -> GapRecord:
+    number = context.graph.stream(context.graph.new_id())
+    gap = replace(gap, channel=channel.name, number=number, time=context.time, reports=1)
+    channel.gaps = with_gap(channel.gaps, gap)
+    context.recorder.gaps(channel)
+    return gap
+
+
+def with_gap(gaps: tuple[GapRecord, ...], new: GapRecord) -> tuple[GapRecord, ...]:
+    """Add a gap, merged with those that it touches. Beyond the limit, the two oldest of the
+    commonest kind become one wider gap, so that no range is forgotten."""
+    kept = []
+    for each in gaps:
+        if _touch(each, new):
+            new = _union(each, new)
+        else:
+            kept.append(each)
+    kept.append(new)
+    if len(kept) > MOST_RECORDS:
+        kinds: dict[tuple[bool, bool], list[int]] = {}
+        for index, each in enumerate(kept):
+            kinds.setdefault((not each.consumer, each.repeated), []).append(index)
+        older, newer, *_ = max(kinds.values(), key=len)
+        kept[newer] = _union(kept[older], kept[newer])
+        del kept[older]
+    return tuple(kept)
+
+
+def _touch(one: GapRecord, other: GapRecord) -> bool:
+    kinds = {(each.cause, each.supplier, each.repeated, each.consumer) for each in (one, other)}
+    start = max(one.first, other.first)
+    return len(kinds) == 1 and all(e.last is None or start <= e.last + 1 for e in (one, other))
+
+
+def _union(older: GapRecord, newer: GapRecord) -> GapRecord:
+    return replace(
+        newer,
+        cause=newer.cause if older.cause == newer.cause else Cause.SEVERAL.value,
+        supplier=newer.supplier if older.supplier == newer.supplier else "",
+        first=min(older.first, newer.first),
+        last=None if older.last is None or newer.last is None else max(older.last, newer.last),
+        consumer=newer.consumer if older.consumer == newer.consumer else "*",
+        reports=older.reports + newer.reports,
+    )

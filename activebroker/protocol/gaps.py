@@ -1,0 +1,65 @@
+"""Gaps: ranges of events whose results may be missing or repeated, and the messages about them."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from activebroker.protocol.specs import Request
+from derivation.protocol import Count, Message
+
+MOST_RECORDS = 100  # that a channel keeps apart
+
+Name = Annotated[str, msgspec.Meta(max_length=4096)]
+
+
+class GapRecord(msgspec.Struct, frozen=True):
+    """The events `first` to `last` of a supplier, or the results of these events, may be missing
+    in a channel and below it. It is stored: see docs/internals/stored-formats.md."""
+
+    channel: Name
+    cause: Name  # a `Cause`
+    supplier: Name = ""  # empty: any supplier
+    first: Count = 0
+    last: Count | None = None  # inclusive; None if it is not known
+    repeated: bool = False  # they may have arrived twice instead
+    consumer: Name = ""  # a process, if only its subscription is affected
+    # The directory sets the rest.
+    number: int = 0  # of the latest report; it rises across channels and restarts
+    time: float = 0.0  # of that report, in seconds since 1970
+    reports: int = 1  # how many are merged in this record
+
+    def covers(self, supplier: str, seq: int) -> bool:
+        is_within = self.first <= seq and (self.last is None or seq <= self.last)
+        return is_within and self.supplier in ("", supplier)
+
+    def __str__(self) -> str:
+        events = f"events {self.first} to {self.last}"
+        if self.last is None:
+            events = f"events from {self.first} on" if self.first else "events"
+        whose = f"supplier {self.supplier!r}" if self.supplier else "any supplier"
+        fate = "repeated" if self.repeated else "missing"
+        where = f" at {self.consumer!r}" if self.consumer else ""
+        return f"{events} of {whose} may be {fate} in {self.channel!r}{where} ({self.cause})"
+
+
+class GapFound(Message, frozen=True):
+    """A node reports a gap to the directory. The process of an invited member may report those of
+    its own filters, suppliers and subscriptions."""
+
+    gap: GapRecord
+
+
+class GapNotice(Message, frozen=True):
+    """The directory reports a gap to a node: to these subscriptions, and in the process's log."""
+
+    gap: GapRecord
+    inlets: tuple[int, ...] = ()
+
+
+class ReadGaps(Request, frozen=True):
+    """Answer with the gaps of a channel and of those that feed it, oldest first."""
+
+    channel: str
+    answer = list[GapRecord]

@@ -1,0 +1,109 @@
+"""How a program learns of a gap that the directory has recorded."""
+
+import asyncio
+import queue
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from brokers_for_tests import PATIENCE, until
+from msgspec.msgpack import decode
+
+import activebroker as ab
+from activebroker.directory.directory import Directory
+from activebroker.directory.engine.gaps import with_gap
+from activebroker.protocol.gaps import MOST_RECORDS, GapFound, GapRecord
+from activebroker.protocol.requests import TellStory
+
+
+@dataclass(frozen=True)
+class Order:
+    n: int
+
+
+@pytest.fixture
+def report(monkeypatch):
+    """Reports a gap in the directory's thread, for which it borrows a request."""
+    request = Directory.request
+
+    def borrowed(self, body, done, caller=""):
+        if not isinstance(body, TellStory):
+            return request(self, body, done, caller)
+        self.told(caller, GapFound(GapRecord(body.channel, "supplier_away", "shop", 3, 5)))
+        return done(None, None)
+
+    monkeypatch.setattr(Directory, "request", borrowed)
+    return lambda channel: channel._membership.request(TellStory(channel.name))
+
+
+def test_every_kind_of_subscription_at_and_below_the_channel_is_told(report, tmp_path, caplog):
+    with ab.Fabric(brokers=["disk"]) as fabric:
+        orders, other = fabric.channel("orders", Order), fabric.channel("other", Order)
+        orders.log(tmp_path, at="disk")
+        copies, told = orders.flat_map(lambda order: [order], output=Order), queue.Queue()
+        copies.subscribe(print, on_gap=told.put)
+        orders.subscribe(print, name="books", on_gap=told.put)
+        fabric.subscribe("ord*", print, type=Order, on_gap=told.put)
+        plain, unrelated = copies.subscribe(), other.subscribe()
+        report(orders)
+        gaps = [told.get(timeout=PATIENCE) for _ in range(3)]
+        assert sorted(name for gap in gaps for name in gap.seqs) == ["orders/shop", "shop", "shop"]
+        orders.close()
+        assert list(plain) == unrelated.gaps == other.gaps() == []
+        (gap,) = plain.gaps
+        assert orders.gaps() == copies.gaps() == [gap]
+        assert (gap.count, gap.cause, gap.channel) == (3, "supplier_away", "orders")
+        assert "events 3 to 5 of supplier 'shop' may be missing in 'orders'" in caplog.text
+
+
+def test_iteration_raises_between_the_events_and_continues(report):
+    async def take(events):
+        return (await anext(events)).content.n
+
+    with ab.Fabric() as fabric:
+        orders = fabric.channel("orders", Order)
+        events, shop = orders.subscribe(on_gap="raise", timeout=PATIENCE), orders.supplier("shop")
+        shop.publish(Order(0))
+        until(lambda: not events._queue.empty, "the event waits")
+        report(orders)
+        shop.publish(Order(1))
+        assert asyncio.run(take(events)) == 0
+        with pytest.raises(ab.errors.GapDetected) as raised:
+            asyncio.run(take(events))
+        assert (raised.value.cause, raised.value.first, raised.value.last) == (
+            "supplier_away",
+            3,
+            5,
+        )
+        assert next(iter(events)).content.n == 1
+        with pytest.raises(ab.errors.InvalidSubscription, match="'raise'"):
+            orders.subscribe(on_gap="fail")
+
+
+def test_gaps_outlast_a_restart_but_not_their_channel(report, tmp_path):
+    with ab.Fabric(data=tmp_path) as fabric:
+        report(orders := fabric.channel("orders", Order))
+        (gap,) = orders.gaps()
+    with ab.Fabric(data=tmp_path) as fabric:
+        assert fabric.channel("orders").gaps() == [gap]
+        fabric.channel("orders").close()
+        assert fabric.channel("orders", Order).gaps() == []
+
+
+def test_the_stored_record_opens():
+    stored = (Path(__file__).parent / "stored" / "gaps_1.msgpack").read_bytes()
+    assert decode(stored, type=list[GapRecord]) == [
+        GapRecord("orders", "consumer_away", "shop", 3, 5, False, "till", 7, 1.5, 2),
+        GapRecord("orders", "several", repeated=True),
+    ]
+
+
+def test_records_are_merged_and_bounded_and_forget_no_range():
+    gaps = ()
+    for first in 0, 20, 10:
+        gaps = with_gap(gaps, GapRecord("x", "a", "shop", first, first + 9))
+    assert gaps == (GapRecord("x", "a", "shop", 0, 29, reports=3),)
+    for n in range(3 * MOST_RECORDS):
+        gaps = with_gap(gaps, GapRecord("x", "b", str(n), n, n, consumer="till"))
+    assert len(gaps) == MOST_RECORDS and gaps[0].supplier == "shop"
+    assert all(any(each.covers(str(n), n) for each in gaps) for n in range(3 * MOST_RECORDS))
