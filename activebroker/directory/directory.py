@@ -1,5 +1,5 @@
 """The directory: the part of one node that knows the whole fabric and changes it, one request at a
-time.
+time for each family of channels.
 
 A request becomes a change (see `engine/request_queue.py`): of the members in
 `handlers/membership.py`, of channels in `handlers/channels.py` and `handlers/derivations.py`, of
@@ -31,9 +31,11 @@ from activebroker.directory.engine.context import Context, Done, Outside
 from activebroker.directory.engine.request_queue import (
     ChangeEnded,
     MoveEnded,
+    Names,
     Obstacle,
     RequestQueue,
 )
+from activebroker.directory.engine.scopes import names_in
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.channels import Channels
 from activebroker.directory.handlers.derivations import Derivations
@@ -51,6 +53,7 @@ from activebroker.directory.logs.histories import answered
 from activebroker.directory.logs.numbered_batches import begin_batch, end_batch
 from activebroker.directory.logs.replays import remind, start_replay
 from activebroker.directory.model.channels import Root
+from activebroker.directory.model.graph import origins
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import Moves
@@ -288,11 +291,17 @@ class Directory:
             change = self._membership.on_behalf_of(node, change)
         # A request to give something up is carried out, however late.
         gives_up = isinstance(body, Unsubscribe | CloseSupplier | CloseChannel)
-        patience = math.inf if gives_up else ORDER_TIMEOUT
+        has_resumed = self.copies is None or self._resumption.began is not None
+        patience = (
+            math.inf if gives_up or (isinstance(body, Join) and has_resumed) else ORDER_TIMEOUT
+        )
         if isinstance(body, Subscribe):
             done = self.routing.expect(body, done)
         how = self._obstacle(body), patience, channel_of(body), lane_of(body)
-        submit = partial(self._queue.submit, change, done, *how)
+        about: Names = partial(names_in, self.graph, body)
+        if isinstance(body, Leave):
+            about = partial(self._membership.losses.roots_with, body.name)
+        submit = partial(self._queue.submit, change, done, *how, about, not isinstance(body, Leave))
         if isinstance(body, Move):
             self._moves.before_its_turn(body, submit, done)
         elif isinstance(body, CloseChannel):
@@ -362,7 +371,9 @@ class Directory:
         self._shared_objects.review()
         for each in self._wiring.pushdown.bursts.ended():
             narrow, obstacle = self._wiring.pushdown.update(each), self._whole(root := each.root)
-            self._queue.submit(narrow, lambda result, error: None, obstacle, math.inf, root.name)
+            self._queue.submit(
+                narrow, lambda *_: None, obstacle, math.inf, root.name, about=origins(root)
+            )
         if self._trees.tick():
             self._grow_trees()
         if self.routing.coming or self.context.excused or self._resumption.is_early:
@@ -377,9 +388,11 @@ class Directory:
             case "lease", str(name):
                 end = self._derivations.end_unheld(name)
                 obstacle = self._obstacle(CloseChannel(name))
-                self._queue.submit(end, lambda result, error: None, obstacle, math.inf)
+                self._queue.submit(
+                    end, lambda result, error: None, obstacle, math.inf, about=[name]
+                )
             case "returned", str(name):
-                self._queue.submit(self._wiring.await_no_more(name), lambda result, error: None)
+                self._queue.submit_for(name, self._wiring.await_no_more(name))
             case "copies", _ if self.copies is not None:
                 self.copies.review()
             case "resume", str(name):
@@ -393,8 +406,7 @@ class Directory:
             case "paths", int(number):
                 self._router_change.wait_no_more(number)
             case "recover", str(name):
-                go_on = self._teardown.go_on(name)
-                self._queue.submit(go_on, lambda result, error: None, patience=math.inf)
+                self._queue.submit_for(name, self._teardown.go_on(name))
 
     def settle(self) -> bool:
         """Handle the facts that an input has led to. Returns whether there were any."""
@@ -465,7 +477,7 @@ class Directory:
                 if node in self.members:
                     self.context.tell(node, FlowDropped(flow, outlet))
             case StateRefused():
-                self._queue.submit(self._teardown.refused(body), lambda result, error: None)
+                self._queue.submit_for(body.channel, self._teardown.refused(body))
             case ReviewWanted() | HoldWanted() | IdlenessAsked() | StallSeen():
                 self._watermarks.told(body, self._queue, self._obstacle(CloseChannel(body.channel)))
             case JoinHome() | ToHome():

@@ -38,7 +38,7 @@ class _Awaited:
 
 
 class Switches:
-    """The directory carries out one switch at a time."""
+    """The directory carries out one switch at a time for each node."""
 
     def __init__(self, plane: Plane, inlets: Inlets) -> None:
         self._plane = plane

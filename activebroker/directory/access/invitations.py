@@ -28,6 +28,7 @@ from activebroker.directory.access.audit import Audit
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
+from activebroker.directory.engine.scopes import Scope
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.persistence.format import MEMBER
 from activebroker.directory.recovery.teardown import Teardown
@@ -84,7 +85,7 @@ class Invitations:
             self._audit.restore()
             self._context.tell_invited(*self._context.members)
             self._expire()
-            self._queue.submit(self._end_filters(), _ignore, patience=math.inf)
+            self._end_all_filters()
 
     def request(self, caller: str, body: AccessRequest, done: Done) -> None:
         try:
@@ -183,7 +184,7 @@ class Invitations:
         for node in [each for each in self._context.members if member_of(each) == invited.name]:
             log.warning("process %r is expelled: its token is %s", node, why)
             self._context.outside.expel(node)
-        self._queue.submit(self._end_filters(), _ignore, patience=math.inf)
+        self._end_all_filters()
 
     def _put(self, invited: Invited) -> None:
         self._invited[invited.name] = invited
@@ -194,11 +195,20 @@ class Invitations:
         own = (each for each in self._context.graph.derived if each.envelope.author in members)
         return [each for each in own if not each.closed and each.outer is None]
 
-    def _end_filters(self) -> Change[None]:
+    def _forfeited(self) -> list[Derived]:
+        return self._filters_of(*(name for name, each in self._invited.items() if each.ended))
+
+    def _end_all_filters(self) -> None:
+        self._queue.submit_each((each.name for each in self._forfeited()), self._end_filters)
+
+    def _end_filters(self, scope: Scope) -> Change[None]:
         """As a change, so that it finds those that were being derived, too."""
-        for each in self._filters_of(*(name for name, e in self._invited.items() if e.ended)):
+        within = set(self._context.graph.within(scope))
+        for each in filter(within.__contains__, self._forfeited()):
             obstacle = self._obstacle(CloseChannel(each.name))
-            self._queue.submit(self._end_filter(each), _ignore, obstacle, math.inf)
+            self._queue.submit(
+                self._end_filter(each), _ignore, obstacle, math.inf, about=[each.name]
+            )
         yield from ()
 
     def _end_filter(self, channel: Derived) -> Change[None]:

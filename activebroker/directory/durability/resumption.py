@@ -16,9 +16,11 @@ from activebroker.directory.engine import devices
 from activebroker.directory.engine.changes import Change, Together
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.scopes import Scope, scope_of
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import Derived, Root
+from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.demand import demand
+from activebroker.directory.model.graph import origins
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SPARK, SUPPLIER
 from activebroker.directory.model.roles import JoinBranch, Log
 from activebroker.directory.placement.leases import Leases
@@ -53,7 +55,7 @@ class Resumption:
         self.began: float | None = None
         self._waiting: dict[Derived, list[int]] = {}  # parents first; with its subscriptions
         self._awaited: dict[Derived, list[int]] = {}  # the subscriptions of all filters
-        self._queued = False
+        self._queued: set[Scope] = set()  # with a `_start_ready` that has yet to begin
 
     def begin(self) -> None:
         """A majority has confirmed that the records are the newest."""
@@ -84,21 +86,38 @@ class Resumption:
         self._context.set_timer(("resume", "programs"), PROGRAM_RETURN_TIMEOUT)
         self.review()
 
-    def review(self, over: str = "") -> None:
-        """A process has joined, or subscribed; or the time for brokers or programs is `over`."""
-        if self._waiting and not self._queued:
-            self._queued = True
-            self._queue.submit(self._start_ready(), lambda result, error: None)
+    def review(self, over: str = "", channel: Channel | None = None) -> None:
+        """A process has joined, or subscribed to a `channel`; or the time for brokers or programs
+        is `over`."""
+        scopes: list[Scope] = []
+        if self._waiting and channel is not None:
+            scopes = [scope_of(self._graph, origins(channel))]
+        elif self._waiting:
+            ready = {each.root for each in self._waiting if self._is_ready(each)}
+            busy, free = self._queue.divide(name for root in ready for name in origins(root))
+            scopes = [*busy, *free]
+        for scope in scopes:
+            if scope not in self._queued:
+                self._queued.add(scope)
+                self._queue.submit(
+                    self._start_ready(scope), lambda result, error: None, about=scope
+                )
         if over == "programs":
-            self._queue.submit(self._await_no_more(), lambda result, error: None)
+            names = [*self._routing.resuming, *(each.name for each in self._awaited)]
+            self._queue.submit_each(names, self._await_no_more)
 
     def broker_joined(self) -> None:
         """Filters that no place could take may run there."""
-        self._queue.submit(self._try_parked(), lambda result, error: None)
+        self._queue.submit_each(self._placeless(), self._try_parked)
 
-    def _try_parked(self) -> Change[None]:
-        for name in list(self._scheduler.parked):
-            if self._graph.channels.get(name) not in self._waiting:
+    def _placeless(self) -> list[str]:
+        channels = self._graph.channels
+        return [name for name in self._scheduler.parked if channels.get(name) not in self._waiting]
+
+    def _try_parked(self, scope: Scope) -> Change[None]:
+        within = {each.name for each in self._graph.within(scope)}
+        for name in self._placeless():
+            if name in within:
                 yield from self._queue.catch_up()
                 yield from self._teardown.go_on(name)
 
@@ -141,22 +160,23 @@ class Resumption:
             if is_own and not channel.closed and not self._context.keeps(channel):
                 yield from self._teardown.discard(self._graph.ending_with(channel))
 
-    def _await_no_more(self) -> Change[None]:
-        self._routing.resuming.clear()
-        self._routing.changed(None)
-        awaited, self._awaited = self._awaited, {}
+    def _await_no_more(self, scope: Scope) -> Change[None]:
+        within, resuming = self._graph.within(scope), self._routing.resuming
+        resuming -= set(resuming) if scope is None else scope
+        awaited = {each: self._awaited.pop(each) for each in within if each in self._awaited}
         for channel, inlets in awaited.items():
             channel.recovery.expected = ()
             for inlet in inlets:  # the next restart does not wait for one that has not come back
                 self._context.recorder.subscription(channel, inlet)
             yield from self._wiring.await_no_more(channel.name)
 
-    def _start_ready(self) -> Change[None]:
+    def _start_ready(self, scope: Scope) -> Change[None]:
         """Recover the filters that need not wait any longer, from the consumers upwards."""
-        self._queued = False
+        self._queued.remove(scope)
+        within = set(self._graph.within(scope))
         levels: defaultdict[int, list[Derived]] = defaultdict(list)
         depths: dict[object, int] = {}
-        for channel in self._waiting:
+        for channel in filter(within.__contains__, self._waiting):
             depths[channel] = 1 + max(depths.get(each, 0) for each in channel.sources)
             levels[depths[channel]].append(channel)
         for depth in sorted(levels, reverse=True):

@@ -58,7 +58,7 @@ def recorded(
     elif isinstance(body, Move) and channel is not None:
         recorder.declare(channel.name)  # with its branches
     if isinstance(body, Join | Subscribe):
-        resumption.review()
+        resumption.review(channel=channel)
     if isinstance(body, Join) and body.member.is_broker:
         resumption.broker_joined()
     # An earlier request has made the channel, and waits still, or has waited in vain.

@@ -8,12 +8,13 @@ their type only here.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from typing import Generic, TypeVar, cast
 
 from activebroker.core.timeouts import ORDER_TIMEOUT
+from activebroker.directory.engine.context import Done
 from activebroker.directory.engine.move_plan import PlannedMove
 from activebroker.protocol.messages import CallBody
 from derivation.protocol import Finish
@@ -58,6 +59,13 @@ class AwaitStored:
     """Wait until the records are stored, unless they cannot be now."""
 
 
+@dataclass(frozen=True, slots=True)
+class Until:
+    """Wait until the callback that `notify` is given has been called."""
+
+    notify: Callable[[Done], None]
+
+
 def in_groups(items: Iterable[T]) -> Iterator[list[T]]:
     """The items as they are now, `AT_ONCE` at a time; one empty group if there are none."""
     rest = iter(list(items))
@@ -71,4 +79,6 @@ def outcome_of(planned: PlannedMove) -> Change[Finish]:
     return cast("Finish", (yield planned))
 
 
-Change = Generator[Calls | Attempt[object] | Together | AwaitStored | PlannedMove, object, T]
+Change = Generator[
+    Calls | Attempt[object] | Together | AwaitStored | Until | PlannedMove, object, T
+]

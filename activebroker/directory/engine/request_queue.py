@@ -1,21 +1,32 @@
-"""The queue of requests: changes of the fabric, one at a time, in the order of their requests.
+"""The queue of requests: changes of the fabric, one at a time in each scope (`scopes.py`), in the
+order of their requests.
 
-A change is a generator of the steps in `changes.py`, which the queue carries out.
+A change is a generator of the steps in `changes.py`, which the queue carries out. While it waits
+for a step, changes of other scopes continue.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded, Unreachable
 from activebroker.core.timeouts import ORDER_TIMEOUT
-from activebroker.directory.engine.changes import Attempt, AwaitStored, Calls, Change, Together
+from activebroker.directory.engine.changes import (
+    AT_ONCE,
+    Attempt,
+    AwaitStored,
+    Calls,
+    Change,
+    Together,
+    Until,
+)
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.move_plan import Input, PlannedMove
+from activebroker.directory.engine.scopes import Scope, scope_of
 from derivation.initiator import Begun, DeadlinePassed, GivenUp
 from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, Started
 
@@ -25,19 +36,23 @@ Answered = tuple[object, ActiveBrokerError | None]
 
 
 Obstacle = Callable[[], str | None]
+Names = Collection[str] | Callable[[], Iterable[str]]
 
 
 @dataclass(slots=True, eq=False)
-class Waiting:
-    """A change in the queue. `held_since`: since when its obstacle has held it up."""
+class Turn:
+    """A change that waits or runs; see `RequestQueue.submit`."""
 
     change: Change[object]
-    done: Done
-    obstacle: Obstacle
-    patience: float
+    done: Done = lambda result, error: None
+    obstacle: Obstacle = lambda: None
+    patience: float = ORDER_TIMEOUT
     channel: str | None = None
     lane: Hashable = None
-    held_since: float | None = None
+    about: Names | None = None
+    reserves: bool = True
+    scope: Scope = frozenset()  # as last computed; fixed while it runs
+    held_since: float | None = None  # by its obstacle
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,17 +75,19 @@ Fact = ChangeEnded | MoveEnded
 
 
 class RequestQueue:
-    """The changes that wait, the one that is carried out, and the moves under way."""
+    """The changes that wait, those that run, and the moves under way."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.facts: deque[Fact] = deque()  # for the directory, which takes them and calls `go_on`
-        self._happened: deque[Change[object]] = deque()
-        self._queue: deque[Waiting] = deque()
-        self._busy = False
-        self._channel: str | None = None  # of the current change
+        self._happened: deque[Turn] = deque()
+        self._queue: deque[Turn] = deque()
+        self._running: list[Turn] = []
+        self._current: Turn | None = None  # whose code executes now
+        self._depth = 0  # of `_resume`: no change begins in the middle of another's step
+        self._is_due = False  # `go_on` was called meanwhile
         self.planned: dict[int, PlannedMove] = {}  # by their numbers, with those that are overdue
-        self._awaited: tuple[PlannedMove, Done] | None = None  # by the current change
+        self._awaited: dict[int, Done] = {}  # the moves that running changes wait for
 
     def submit(
         self,
@@ -80,33 +97,84 @@ class RequestQueue:
         patience: float = ORDER_TIMEOUT,
         channel: str | None = None,
         lane: Hashable = None,
+        about: Names | None = None,
+        reserves: bool = True,
     ) -> None:
         """Queue a change; `done` gets its result or its error.
 
         `obstacle` returns what the change has to wait for, if anything; others may overtake it
         meanwhile. It is refused once its obstacle has held it up for `patience` seconds.
         `channel`: see `ChangeEnded`. Changes of one `lane` do not overtake each other.
+
+        Its scope is that of the names that it is `about`, or else of `channel`. With neither, it
+        needs the whole fabric. Later changes of its scope wait behind it if it `reserves` that.
         """
-        self._queue.append(Waiting(change, done, obstacle, patience, channel, lane))
+        about = [channel] if about is None and channel is not None else about
+        self._queue.append(Turn(change, done, obstacle, patience, channel, lane, about, reserves))
         self.go_on()
 
-    def submit_first(self, change: Change[object]) -> None:
-        """Queue a change for what has happened already, before all requests."""
-        self._happened.appendleft(change)
+    def submit_for(self, name: str, change: Change[object]) -> None:
+        """Queue a change of the family of a channel or relay, whose result nobody awaits."""
+        relay = self._context.graph.relays.get(name)
+        self._queue.append(Turn(change, about=[name if relay is None else relay.root.name]))
         self.go_on()
+
+    def submit_each(self, names: Iterable[str], change: Callable[[Scope], Change[object]]) -> None:
+        """Queue a change for each of the scopes into which `divide` puts these channels."""
+        busy, free = self.divide(names)
+        self._queue.extend(Turn(change(scope), about=scope) for scope in (*busy, *free))
+        self.go_on()
+
+    def submit_first(self, change: Change[object], scope: Scope = None) -> None:
+        """Queue a change for what has happened already, before all requests of its scope."""
+        self.submit_all_first([Turn(change, scope=scope)])
+
+    def submit_all_first(self, turns: Sequence[Turn]) -> None:
+        self._happened.extendleft(reversed(turns))
+        self.go_on()
+
+    def divide(self, names: Iterable[str]) -> tuple[list[Scope], list[frozenset[str]]]:
+        """Disjoint scopes that cover some channels: those of all running changes, whose outcome is
+        open; and the other families, in at most `AT_ONCE` groups."""
+        busy = [turn.scope for turn in self._running if turn.scope != frozenset()]
+        if None in busy:
+            return [None], []
+        graph, families = self._context.graph, []
+        seen = set[str]().union(*filter(None, busy))
+        for name in sorted(names):
+            if name not in seen and seen.isdisjoint(family := scope_of(graph, [name])):
+                seen |= family
+                families.append(family)
+        groups = (families[first::AT_ONCE] for first in range(min(AT_ONCE, len(families))))
+        return busy, [frozenset[str]().union(*group) for group in groups]
 
     def run_beside(self, inquiry: Change[object], done: Done) -> None:
         """Take the steps of something that changes nothing, whatever else is under way."""
-        self._resume(inquiry, done, None, None)
+        self._resume(None, inquiry, done, None, None)
 
     def catch_up(self) -> Change[bool]:
-        """Within a change, carry out the changes for what has happened since it began. Returns
-        whether there were any."""
-        more = bool(self._happened)
-        while self._happened:
-            self._channel = None
-            yield from self._happened.popleft()
+        """Within a change, carry out the changes for what has happened in its scope since it began.
+        Returns whether there were any."""
+        turn, more = self._current, False
+        assert turn is not None
+        while due := next((e for e in self._happened if _covers(turn.scope, e.scope)), None):
+            self._happened.remove(due)
+            turn.channel, more = None, True
+            yield Until(partial(self._run_within, turn, due))
         return more
+
+    def _run_within(self, turn: Turn, due: Turn, then: Done) -> None:
+        def ended(result: object, error: ActiveBrokerError | None) -> None:
+            due.done(result, error)
+            then(result, error)
+
+        self._resume(turn, due.change, ended, None, None)
+
+    def release(self) -> None:
+        """Within a change, give up its scope: its remaining steps change no channel."""
+        assert self._current is not None
+        self._current.scope = frozenset()
+        self.go_on()
 
     def lost(self, node: str) -> None:
         """A member fell silent: tell the moves that it takes part in."""
@@ -134,33 +202,55 @@ class RequestQueue:
 
     def overdue(self) -> list[PlannedMove]:
         """The moves under way whose change has ended."""
-        awaited = None if self._awaited is None else self._awaited[0]
-        return [each for each in self.planned.values() if each is not awaited]
+        return [each for number, each in self.planned.items() if number not in self._awaited]
 
     def go_on(self) -> None:
-        """Carry out the next change without an obstacle, unless the directory has facts to handle
-        first."""
-        if self._busy or self.facts:
-            return
-        if self._happened:
-            self._begin(self._happened.popleft(), lambda result, error: None)
-            return
-        held: set[Hashable] = set()
-        for index, waiting in enumerate(self._queue):
-            if waiting.lane in held:
-                continue
-            if waiting.obstacle() is None:
-                del self._queue[index]
-                self._begin(waiting.change, waiting.done, waiting.channel)
-                return
-            if waiting.held_since is None:
-                waiting.held_since = self._context.now
-            if waiting.lane is not None:
-                held.add(waiting.lane)
+        """Begin the changes whose turn has come, unless the directory has facts to handle first."""
+        self._is_due = bool(self._depth)
+        while not (self._depth or self.facts) and (turn := self._take_next()) is not None:
+            self._running.append(turn)
+            self._depth += 1
+            try:
+                self._resume(turn, turn.change, partial(self._end, turn), None, None)
+            finally:
+                self._depth -= 1
 
-    def _begin(self, change: Change[object], done: Done, channel: str | None = None) -> None:
-        self._busy, self._channel = True, channel
-        self._resume(change, partial(self._end, done), None, None)
+    def _take_next(self) -> Turn | None:
+        """Remove and return the first change that has a free scope and no obstacle."""
+        taken: set[str] = set()  # by the changes that run, and by those that wait for them
+        for turn in self._running:
+            if turn.scope is None:
+                return None
+            taken |= turn.scope
+
+        def is_free(scope: Scope) -> bool:
+            return not self._running if scope is None else taken.isdisjoint(scope)
+
+        for turn in self._happened:
+            if is_free(turn.scope):
+                self._happened.remove(turn)
+                return turn
+            if turn.scope is None:
+                return None
+            taken |= turn.scope
+        held: set[Hashable] = set()
+        for turn in self._queue:
+            if turn.lane in held:
+                continue
+            if is_free(turn.scope):  # a join may have tied further roots to it since
+                names = turn.about() if callable(turn.about) else turn.about
+                turn.scope = None if names is None else scope_of(self._context.graph, names)
+            if not is_free(turn.scope):
+                if turn.reserves and turn.scope:
+                    taken |= turn.scope
+            elif turn.obstacle() is None:
+                self._queue.remove(turn)
+                return turn
+            elif turn.held_since is None:
+                turn.held_since = self._context.now
+            if turn.lane is not None:
+                held.add(turn.lane)
+        return None
 
     def expire(self) -> None:
         """Refuse the changes that their obstacles have held up for too long."""
@@ -183,16 +273,32 @@ class RequestQueue:
                     self.go_on()
 
     def _resume(
-        self, change: Change[object], done: Done, value: object, error: ActiveBrokerError | None
+        self,
+        turn: Turn | None,
+        change: Change[object],
+        done: Done,
+        value: object,
+        error: ActiveBrokerError | None,
     ) -> None:
         """Continue a change until it has to wait. In a loop: with thousands of filters it may
         have thousands of steps that wait for nobody."""
         answered: Answered | None = value, error
-        while answered is not None:
-            answered = self._step(change, done, *answered)
+        outer, self._current, self._depth = self._current, turn, self._depth + 1
+        try:
+            while answered is not None:
+                answered = self._step(turn, change, done, *answered)
+        finally:
+            self._current, self._depth = outer, self._depth - 1
+        if self._is_due:
+            self.go_on()
 
     def _step(
-        self, change: Change[object], done: Done, value: object, error: ActiveBrokerError | None
+        self,
+        turn: Turn | None,
+        change: Change[object],
+        done: Done,
+        value: object,
+        error: ActiveBrokerError | None,
     ) -> Answered | None:
         """Take the next step of a change. Returns its answers if they are there at once."""
         try:
@@ -206,31 +312,33 @@ class RequestQueue:
             log.exception("a change of the fabric failed")
             done(None, ActiveBrokerError(f"The directory failed: {failure!r}"))
         else:
-            then = partial(self._resume, change, done)
+            then = partial(self._resume, turn, change, done)
             match step:
                 case PlannedMove():
                     self.planned[step.plan.move] = step
-                    self._awaited = step, then
+                    self._awaited[step.plan.move] = then
                     self._handle(step, Begun())
                 case Attempt(calls, patience):
                     return self._ask(calls, patience, (Unreachable, DeadlineExceeded), then)
                 case Together(changes):
                     begins = [
-                        partial(self._resume, each, value=None, error=None) for each in changes
+                        partial(self._resume, turn, each, value=None, error=None)
+                        for each in changes
                     ]
                     return gather(begins, (), then)
                 case AwaitStored():
                     stored = partial(self._context.records.when_stored, insists=False)
                     return gather([stored], (), then)
+                case Until(notify):
+                    return gather([notify], (), then)
                 case calls:
                     return self._ask(calls, ORDER_TIMEOUT, (), then)
         return None
 
-    def _end(self, done: Done, result: object, error: ActiveBrokerError | None) -> None:
-        self._busy = False
-        self.facts.append(ChangeEnded(self._channel))
-        done(result, error)
-        self.go_on()
+    def _end(self, turn: Turn, result: object, error: ActiveBrokerError | None) -> None:
+        self._running.remove(turn)
+        self.facts.append(ChangeEnded(turn.channel))
+        turn.done(result, error)
 
     def _ask(
         self, calls: Calls, patience: float, minor: tuple[type[Exception], ...], then: Done
@@ -243,14 +351,17 @@ class RequestQueue:
         if finish is None:
             return
         over = finish.outcome is not Outcome.OVERDUE
-        late = self._awaited is None or self._awaited[0] is not planned
+        then = self._awaited.pop(planned.plan.move, None)
         if over:
             del self.planned[planned.plan.move]
-            self.facts.append(MoveEnded(planned, finish, late))
-        if self._awaited is not None and not late:
-            (_, then), self._awaited = self._awaited, None
+            self.facts.append(MoveEnded(planned, finish, late=then is None))
+        if then is not None:
             then(finish, None)
         self.go_on()
+
+
+def _covers(outer: Scope, inner: Scope) -> bool:
+    return outer is None or (inner is not None and inner <= outer)
 
 
 def gather(

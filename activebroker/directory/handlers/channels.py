@@ -14,6 +14,7 @@ from activebroker.core.errors import (
     LogUnavailable,
     NameTaken,
     UnknownChannel,
+    Unreachable,
     suggestion,
 )
 from activebroker.directory.engine import device_filters, devices, source_holds
@@ -177,7 +178,10 @@ class Channels:
                 f"Channel {channel.name!r} has a supplier {body.supplier!r} already, in the living "
                 f"process {own.node!r}: close it there first, or choose another name."
             )
+        process = self._members.get(body.node)
         yield from admit(self._context, self._wiring, channel, body.supplier)
+        if self._members.get(body.node) is not process:  # a successor may have its name
+            raise Unreachable(f"{body.node!r} was lost.", cause=Cause.PROCESS_LOST, node=body.node)
         outlet = Outlet(self._graph.new_id(), body.node, body.supplier, source=body.source)
         stream = devices.stream_for(self._context, channel, body, self._graph.stream(outlet.id))
         outlet.stream, outlet.spooled, outlet.offer = stream, bool(body.spool), body.offer

@@ -92,7 +92,7 @@ class Derivations:
         return at_any_broker(self._context, body, derive) if in_store else derive(body)
 
     def _derive(self, body: Derive, is_parked: Callable[[Derived], bool]) -> Change[ChannelInfo]:
-        right = right_of(self._context.invited, body.node, body.envelope.author)
+        request, right = body, right_of(self._context.invited, body.node, body.envelope.author)
         if body.envelope.table is not None:
             body = with_defaults(self._context, body, right)
         find = partial(found_again, body=body, is_parked=is_parked, right=right)
@@ -136,6 +136,12 @@ class Derivations:
         check_name(graph, name)
         check_tables(self._context, body.envelope)
         replays = yield from plan_replays(logs, body.since, not body.started)
+        if (
+            (other := graph.channels.get(name)) is not None
+            and other is not known
+            and not other.closed
+        ):
+            return (yield from self._derive(request, is_parked))  # another family took the name
         inputs = {each: Input(source, replays.get(each)) for each, source in sources.items()}
         plan = plan_for(graph, body, name, inputs, right, self._context.records.durable)
         child = yield from deploy(self._context, self._wiring, self._placement, plan)

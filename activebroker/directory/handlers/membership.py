@@ -6,6 +6,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from activebroker.core.errors import (
@@ -20,12 +21,13 @@ from activebroker.core.errors import (
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.durability.copies import Copies
-from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.changes import Change, Until
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.names import central_brokers
 from activebroker.directory.placement.leases import Leases
+from activebroker.directory.recovery.losses import Losses
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
 from activebroker.protocol.messages import GRACE, MembersChanged, PeerSuspected
@@ -66,6 +68,7 @@ class Membership:
         self._members = context.members
         self._queue = queue
         self._teardown = teardown
+        self.losses = Losses(context, queue, teardown)
         self._leases = leases
         self._routing = routing
         self._copies = copies
@@ -180,6 +183,7 @@ class Membership:
                 "one. Start all brokers with --data, the first one too.",
                 cause=Cause.OTHER_FABRIC,
             )
+        self.losses.succeeded(member.name)
         self._members[member.name] = member
         if member.is_broker and member.name not in self._ranks:
             free = (*self._ranks, "").index("")
@@ -194,10 +198,17 @@ class Membership:
         yield []  # a change is a generator, this one without a call
 
     def leave(self, body: Leave) -> Change[None]:
-        log.info("process %r leaves; %s", body.name, self._graph.at(body.name))
-        self._see_off(body.name)
+        """Its scope has all families in which the process has a part."""
+        return self._leave(body.name, self._bears(body.name))
+
+    def _leave(self, name: str, leaving: Member | None) -> Change[None]:
+        if self._members.get(name, leaving) != leaving:
+            return None  # it was lost before its turn came, and has a successor
+        log.info("process %r leaves; %s", name, self._graph.at(name))
+        self._see_off(name)
         if self._copies is None or not self._has_ended():  # else all resumes as it is now
-            yield from self._teardown.lose(body.name, died=False)
+            self._queue.release()
+            yield Until(partial(self.losses.submit, name, False))
         return None
 
     def dismiss(self, name: str, done: Done) -> None:
@@ -252,7 +263,7 @@ class Membership:
         answers = node in self._members and self._members[node] is self._cut_off
         self._see_off(node)
         self._teardown.forget_subscriptions(node)
-        self._queue.submit_first(self._teardown.lose(node, died=True, answers=answers))
+        self.losses.submit(node, blames=not answers)
         self._queue.lost(node)
 
     def ended(self, node: str) -> None:

@@ -65,6 +65,10 @@ class Obstacles:
     def of(self, body: ChangeRequest) -> str | None:
         if isinstance(body, Leave) and self._membership.hands_over(body.name):
             return f"No other broker has taken the directory over from {body.name!r}"
+        if isinstance(body, Join | Leave):
+            node = body.name if isinstance(body, Leave) else body.member.name
+            if self._membership.losses.holds(node):
+                return f"Channels have yet to recover from the loss of the earlier process {node!r}"
         may_vote = isinstance(body, Leave) or (isinstance(body, Join) and body.member.is_broker)
         if self._context.records.durable and self._resumption.began is None and not may_vote:
             return "The fabric waits for a majority of the brokers with its data"

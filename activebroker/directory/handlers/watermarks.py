@@ -62,7 +62,12 @@ class Watermarks:
         match body:
             case ReviewWanted(_, stage) if stage not in self._reviews:
                 self._reviews.add(stage)
-                queue.submit(self.review(body), lambda *_: self._reviews.discard(stage), obstacle)
+                queue.submit(
+                    self.review(body),
+                    lambda *_: self._reviews.discard(stage),
+                    obstacle,
+                    about=[body.channel],
+                )
             case HoldWanted():
                 self.hold(body)
             case IdlenessAsked(_, stage) if stage not in self._inquiries:

@@ -32,7 +32,7 @@ from activebroker.protocol.requests import (
     SubscribeAcross,
     Unsubscribe,
 )
-from activebroker.protocol.specs import ChannelInfo
+from activebroker.protocol.specs import CAUSAL, ChannelInfo
 from activebroker.protocol.watermarks import Warn
 
 Submit = Callable[[ChangeRequest, Done, str, Change[object] | None], None]
@@ -68,8 +68,12 @@ class Wildcards:
 
         def begin() -> Change[None]:
             wildcard.has_begun = True
-            yield from self._extend([wildcard], list(self._graph.channels.values()))
-            tasks.extend(partial(connect, *each) for each in wildcard.parts.items())
+            # `open` connects a channel that still waits for its sequencer, and all later ones.
+            present: list[Channel] = [
+                e for e in self._graph.roots if e.order != CAUSAL or e.sequencer
+            ]
+            for parts in (yield from self._extend([wildcard], present)).values():
+                tasks.extend(partial(connect, *each) for each in parts.items())
 
         tasks: list[Callable[[Done], None]] = []
         self._submit(
@@ -99,19 +103,23 @@ class Wildcards:
                     self._abandon(each, str(error))
         return info
 
-    def _extend(self, wildcards: list[Wildcard], channels: list[Channel]) -> Change[list[Wildcard]]:
-        """Open inlets for the channels that each covers; return those that have got any."""
+    def _extend(
+        self, wildcards: list[Wildcard], channels: list[Channel]
+    ) -> Change[dict[Wildcard, dict[Channel, Subscribe]]]:
+        """Open inlets for the channels that each covers; return the new parts."""
+        added = {}
         calls: dict[Wildcard, tuple[str, AddInlets]] = {}
         for each in filter(self._lives, wildcards):
             if new := {c: self._part(each, c) for c in channels if self._covers(each.body, c)}:
                 each.parts = {c: part for c, part in each.parts.items() if not c.closed} | new
+                added[each] = new
                 inlets = {part.channel: part.inlet for part in new.values()}
                 calls[each] = each.body.node, AddInlets(each.body.inlet, inlets)
         answers = yield from Attempt[bool](list(calls.values()))
         for each, is_open in zip(calls, answers, strict=True):
             if not is_open:
                 self._abandon(each, "This process did not answer in time.")
-        return list(calls)
+        return added
 
     def _part(self, wildcard: Wildcard, channel: Channel) -> Subscribe:
         body = wildcard.body

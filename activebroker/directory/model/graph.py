@@ -9,7 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator
 
 from activebroker.core.indexed import Indexed
-from activebroker.directory.model.channels import Channel, Derived, Inlet, Made, Relay, Root
+from activebroker.directory.model.channels import (
+    Channel,
+    Derived,
+    Inlet,
+    Junction,
+    Made,
+    Relay,
+    Root,
+)
 from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.offers import reaches
@@ -152,6 +160,21 @@ class Graph:
         for root in roots:
             roots += {r: None for tie in ties if root in tie for r in tie if r not in roots}
         return roots
+
+    def joins_below(self, root: str) -> list[Channel]:
+        """The running filters that tie the root of this name to other roots."""
+        return [e for e in self.channels.under((_JOINS, root)) if e.outlets or not e.closed]
+
+    def within(self, roots: Iterable[str] | None) -> list[Channel]:
+        """The roots of these names, with all channels below them; None: all channels."""
+        if roots is None:
+            return list(self.channels.values())
+        return list({e: None for name in sorted(roots) for e in self.channels.under((_ROOT, name))})
+
+    def logs_at(self, path: str) -> list[Log]:
+        """The logs that write to a path, also those that are closing."""
+        logs = (each for each in self.channels.under(_WRITES) if isinstance(each, Log))
+        return [each for each in logs if each.spec.path == path and each.stages]
 
     def ending_with(self, top: Channel) -> list[Channel]:
         """The uppermost of the channels that end with one. A plan ends as a whole: with any of its
@@ -416,10 +439,20 @@ _ROOT, _JOINS, _KEPT, _CLOSED, _WRITES = "root", "joins", "kept", "closed", "wri
 _KEEPS, _READS = "keeps", "reads"  # a table
 
 
+def origins(channel: Channel) -> set[str]:
+    """The names of the roots whose suppliers feed a channel."""
+    if not isinstance(root := channel.root, Junction):
+        return {root.name}
+    return set[str]().union(*map(origins, {branch.root for branch in root.branches}))
+
+
 def _labels(channel: Channel) -> list[Hashable]:
     kinds = [_CLOSED] * channel.closed + [_WRITES] * isinstance(channel, Log | Sink)
     kinds += [_KEEPS] * isinstance(channel, Keeper) + [_READS] * bool(_tables(channel))
-    return [*_ties(channel), *channel.outlets, *channel.left, *kinds]
+    roots = sorted(origins(channel))
+    is_join = len(roots) > 1 and isinstance(channel, Derived) and bool(channel.branches)
+    family = [(kind, root) for kind in [_ROOT, *[_JOINS] * is_join] for root in roots]
+    return [*_ties(channel), *channel.outlets, *channel.left, *kinds, *family]
 
 
 def _tables(channel: Channel) -> list[str]:

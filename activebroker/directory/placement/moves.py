@@ -23,10 +23,12 @@ from activebroker.directory.engine.changes import Attempt, Change, outcome_of
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.move_plan import PlannedMove, plan_move, plan_offload
 from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.scopes import scope_of
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.logs.replays import place_of
 from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
 from activebroker.directory.model.flow import Flow
+from activebroker.directory.model.graph import origins
 from activebroker.directory.model.names import (
     broker_named,
     channel_named,
@@ -75,7 +77,7 @@ class Moves:
         self.relays = RelayRemoval(context, wiring, teardown)
 
     def before_its_turn(self, body: Move, then: Callable[[], None], done: Done) -> None:
-        """Copy a large state ahead before a move is queued, since other changes wait for a move.
+        """Copy a large state ahead before a move is queued, since its family waits for a move.
         `done` is notified if that fails."""
         channel, own = self._graph.channels.get(body.channel), body.to in (CONSUMER, SPARK)
         node = body.node if own else body.to
@@ -463,7 +465,8 @@ class Moves:
     def ended_late(self, planned: PlannedMove, finish: Finish) -> None:
         """A move has ended after its request was answered, since it was overdue."""
         if finish.outcome is Outcome.FAILED:
-            self._queue.submit_first(self._end_failed(planned, finish.reason))
+            scope = scope_of(self._graph, origins(planned.channel.root))
+            self._queue.submit_first(self._end_failed(planned, finish.reason), scope)
         else:
             self._checkpoints.accept(planned.channel.name)
 

@@ -112,7 +112,7 @@ class CheckpointStore:
                 return
             if made.placement.returning and moving is None:
                 # Until its turn, checkpoints are kept: a change before it may wait for the filter.
-                self._queue.submit(self._stay(made), lambda result, error: None)
+                self._queue.submit_for(name, self._stay(made))
         waiting = self.waiting.get(name, {})
         if moving is None and not made.recovers:
             waiting.clear()  # sent before the filter was lost with its suppliers again
@@ -181,7 +181,7 @@ class CheckpointStore:
             channel.take(next.envelope)
             if next.late:
                 narrow = self._wiring.pushdown.narrow(channel)
-                self._queue.submit(narrow, lambda result, error: None)
+                self._queue.submit_for(channel.name, narrow)
 
     def _stay(self, channel: Derived) -> Change[None]:
         """A filter has come to its suppliers, and what it made before is safe: from now on it is

@@ -105,7 +105,7 @@ def acquit(
     """
     if any(record.stuck for record, _ in died):
         for record, _ in died:
-            if not record.stuck:
+            if not record.stuck and now in record.times:
                 record.times.remove(now)
     for cause, inputs in died:
         if cause.by_one_event(inputs) >= budget.by_one_event:

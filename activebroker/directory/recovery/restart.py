@@ -95,6 +95,7 @@ class Restart:
         died: bool = False,
         suspect: bool = False,
         avoid: Iterable[str] = (),
+        coming: Iterable[str] = (),
     ) -> list[str]:
         """The nodes where a filter can continue, the best first.
 
@@ -106,6 +107,7 @@ class Restart:
         directory's node, unless that has derived it. A `suspect` goes only to other brokers.
 
         A log on a disk continues there, and nowhere else; so does a sink that is not portable.
+        `coming` has the likely node of each restart under way, which counts as load.
         """
         if made.pinned:
             return [made.pinned] if made.pinned in self._members else []
@@ -113,6 +115,7 @@ class Restart:
         if self._load.total() <= 4 * MANY or self._context.now > self._counted_at + RECOUNT_AFTER:
             stages = (stage for each in self._graph.all_made() for stage in each.stages.values())
             self._load, self._counted_at = Counter(e.node for e in stages), self._context.now
+            self._load.update(coming)
         load = {m.name: self._load[m.name] for m in self._members.values() if m.is_broker}
         brokers = sorted(load, key=lambda at: (at != made.at, is_vital(at), load[at]))
         if isinstance(made, Partitioned):

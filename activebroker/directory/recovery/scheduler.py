@@ -10,6 +10,7 @@ answers, the filter waits a while: a broker that died may come back.
 from __future__ import annotations
 
 import logging
+import math
 from dataclasses import dataclass, field
 from functools import reduce
 
@@ -18,8 +19,9 @@ from activebroker.core.timeouts import CANDIDATE_PROBE_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.scopes import Scope
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import Derived, Made, Relay, inputs_of
+from activebroker.directory.model.channels import Derived, Made, Relay, Root, inputs_of
 from activebroker.directory.model.roles import Log, awaited_broker
 from activebroker.directory.model.streams import suppliers_of
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
@@ -56,6 +58,16 @@ class Trial:
     deaths: int
 
 
+@dataclass(slots=True)
+class Death:
+    """The death of a process, which each family notes in its own turn."""
+
+    at: float
+    noted: set[Made] = field(default_factory=set)
+    last_trial: float | None = None  # when a filter last came to the process to be tried
+    blamed: list[tuple[Record, Offsets]] = field(default_factory=list)
+
+
 class RecoveryScheduler:
     """Recovers lost filters and relays; each that has to wait has a timer `recover NAME`."""
 
@@ -83,6 +95,7 @@ class RecoveryScheduler:
         self._unreadable: dict[str, Refusals] = {}  # of filters whose state a place has refused
         # Of filters whose channel was closed: they still run on what was published before.
         self._closed: list[Trial] = []
+        self._starting: dict[str, list[Trial]] = {}  # by filter, the places that are being asked
 
     def waits(self, name: str) -> bool:
         """Whether a filter or relay waits for its recovery."""
@@ -127,28 +140,33 @@ class RecoveryScheduler:
         if self._waiting.pop(made.name, None) is not None:
             self._context.set_timer(("recover", made.name), None)
 
-    def died(self, node: str) -> Change[None]:
-        """A process has died: note it for the filters and relays that it ran, with the events that
-        each had under way."""
+    def died(self, node: str, death: Death | None = None, scope: Scope = None) -> Change[None]:
+        """A process has died: note it for the filters and relays that it ran in a scope, with the
+        events that each had under way."""
+        graph, now = self._graph, self._context.now
+        death = death or Death(now)
+        roots = [each for each in graph.within(scope) if isinstance(each, Root)]
+        found: list[Made] = [each for root in roots for each in graph.relays_of(root)]
+        found = [each for each in (*found, *graph.below(*roots)) if each not in death.noted]
+        death.noted.update(found)
         lost = [
             each
-            for each in self._graph.all_made()
+            for each in found
             if each.recovers
             and not isinstance(each, Log)  # a log runs no code of users, and causes no death
             and any(s.node == node for s in each.stages.values())
         ]
-        now = self._context.now
         self._cut_off = {
             name: recent
             for name, deaths in self._cut_off.items()
             if (recent := {each: at for each, at in deaths.items() if now - at < TOGETHER})
         }
-        for flow in self._graph.flows.values():
+        for flow in (flow for each in found for flow in graph.flows_to(each.name)):
             supplier, made = flow.outlet.supplier, flow.inlet.makes
             own = flow.outlet.node == node and self._graph.relay_at(flow.outlet) is None
             if own and supplier is not None and made is not None:
                 self._cut_off.setdefault(made.name, {})[supplier] = now
-        acquitted = set(self._tried_before(node, lost))
+        acquitted = set(self._tried_before(node, lost, death))
         self._closed = [each for each in self._closed if each.node != node]
         for each in lost:
             stuck, sent = yield from self._stuck(each)
@@ -157,13 +175,14 @@ class RecoveryScheduler:
             if each in acquitted:
                 record.placed, record.excused = None, record.excused + 1
             else:
-                record.died(node, now, stuck)
+                record.died(node, death.at, stuck)
         filters = [each for each in lost if not each.harmless and each not in acquitted]
-        found = [(self._records[each.name], inputs_of(each)) for each in filters]
-        acquit(found, self._records.values(), self._budget, now)
+        if filters:
+            death.blamed += [(self._records[each.name], inputs_of(each)) for each in filters]
+            acquit(death.blamed, self._records.values(), self._budget, death.at)
         self._suspects = [n for n, e in self._records.items() if e.count >= self._budget.suspect]
 
-    def _tried_before(self, node: str, lost: list[Made]) -> list[Made]:
+    def _tried_before(self, node: str, lost: list[Made], death: Death) -> list[Made]:
         """The suspects that had been tried at their host, without its death, before another filter
         came there to be tried: that one is the cause. A suspect is let off only so often, since it
         may take longer than a trial to kill.
@@ -172,8 +191,10 @@ class RecoveryScheduler:
         """
         budget = self._budget
         trials = [(made, each) for made in lost for each in self._trials(made)]
-        there = [*(each for _, each in trials), *self._closed]
-        last = max((each.since for each in there if each.node == node), default=0.0)
+        if (last := death.last_trial) is None:
+            known = filter(None, map(self._graph.made, self._records))
+            there = [*(each for made in known for each in self._trials(made)), *self._closed]
+            last = death.last_trial = max((e.since for e in there if e.node == node), default=0.0)
         return [
             made
             for made, each in trials
@@ -235,7 +256,8 @@ class RecoveryScheduler:
         deaths = 0 if made.harmless else record.by_one_event(inputs_of(made))
         suspect = deaths >= self._budget.suspect
         taken = [] if made.harmless else self._on_trial(made, deaths)
-        places = self._restart.candidates(made, deaths > 0, suspect, taken)
+        coming = (each.node for trials in self._starting.values() for each in trials[:1])
+        places = self._restart.candidates(made, deaths > 0, suspect, taken, coming)
         if (insists := awaited_broker(made)) and not places:
             yield from self._later(made, search, LOOK_UP)  # as long as its broker takes to be back
             return None
@@ -260,7 +282,12 @@ class RecoveryScheduler:
                 cause=Cause.NO_PLACE,
             )
         since = search.tried = now if search.tried is None else search.tried
-        place = yield from self._restart.recover(made, places, refused, search.left)
+        blame = 0 if record.cleared(inputs_of(made)) else record.count
+        self._starting[made.name] = [Trial(each, math.inf, blame) for each in places]
+        try:
+            place = yield from self._restart.recover(made, places, refused, search.left)
+        finally:
+            self._starting.pop(made.name, None)
         if place is None:
             return (yield from self._not_now(made, search, places, since))
         if place in self._members:
@@ -348,6 +375,7 @@ class RecoveryScheduler:
         found = map(self._graph.made, self._records if enough == 1 else self._suspects)
         others = (other for other in found if other is not None and other is not made)
         trials = [*self._closed, *(each for other in others for each in self._trials(other))]
+        trials += [each for starting in self._starting.values() for each in starting]
         now = self._context.now
         nodes = (each.node for each in trials if each.deaths >= enough and now - each.since < TRIAL)
         return [each for each in nodes if each in self._members and self._restart.is_spare(each)]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
@@ -19,6 +20,7 @@ from activebroker.directory.engine.changes import (
 )
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.scopes import Scope
 from activebroker.directory.engine.supplier_notices import (
     STOPPED,
     closing_notices,
@@ -40,7 +42,7 @@ from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.drain import drain
 from activebroker.directory.recovery.restart import Stages
-from activebroker.directory.recovery.scheduler import RecoveryScheduler
+from activebroker.directory.recovery.scheduler import Death, RecoveryScheduler
 from activebroker.filters import Envelope
 from activebroker.protocol.messages import StateRefused
 from activebroker.protocol.orders import (
@@ -255,23 +257,28 @@ class Teardown:
                             outlet.node, ForgetSubscriber(outlet.id, inlet.subscriber)
                         )
 
-    def lose(self, name: str, died: bool, answers: bool = False) -> Change[None]:
-        """A node is gone, with all it had. `died`: it did not leave by itself. `answers`: it is
-        only cut off from another member, for which its filters are not blamed."""
-        if died and not answers:
-            yield from self._scheduler.died(name)
-        for channel in list(self._graph.channels.values()):
+    def death_of(self, name: str) -> Callable[[Scope], Change[None]]:
+        """Returns the change that notes the death of a node for the filters of a scope."""
+        return partial(self._scheduler.died, name, Death(self._context.now))
+
+    def lose(self, name: str, died: bool, scope: Scope = None) -> Change[None]:
+        """A node is gone, with all it had in a scope. `died`: note that for its filters first."""
+        if died:
+            yield from self.death_of(name)(scope)
+        channels = self._graph.within(scope)
+        roots = [each for each in channels if isinstance(each, Root)]
+        for channel in channels:
             yield from self._lose_clients(channel, name)
             if leaves := self._graph.leaves(channel):
                 for group in in_groups(leaves):
                     yield Together([self._lose_leaf(each, name) for each in group])
         # Of two lost filters, the one that takes the other's events restarts first.
-        for channel in reversed(self._graph.derived_downwards()):
+        for channel in reversed([*self._graph.below(*roots)]):
             yield from self._lose_places(channel, name)
-        for root in self._graph.roots:
+        for root in roots:
             root.left = {id: each for id, each in root.left.items() if each.node != name}
             self._checkpoints.suppliers_left(root)
-        yield from self._lose_relays(name)
+        yield from self._lose_relays(name, roots)
 
     def _lose_leaf(self, channel: Derived, name: str) -> Change[None]:
         """The part of a loss that needs no recovery."""
@@ -303,9 +310,9 @@ class Teardown:
         for outlet in lost_with:
             channel.left.pop(outlet.id, None)
 
-    def _lose_relays(self, name: str) -> Change[None]:
+    def _lose_relays(self, name: str, roots: list[Root]) -> Change[None]:
         """Handle the relays at a lost node, and those of its suppliers."""
-        for relay in list(self._graph.relays.values()):
+        for relay in [each for root in roots for each in self._graph.relays_of(root)]:
             if any(stage.node == name for stage in relay.stages.values()):
                 yield from self.lose_relay(relay)
             elif relay.own.node == name and not relay.fed:
@@ -346,7 +353,7 @@ class Teardown:
         happened, in words. `also`, `prefers`: see `RecoveryScheduler.recover`."""
         if channel.next is not None:
             channel.next = None  # the filter continues with the checkpoint's parameters
-            self._queue.submit(self._wiring.pushdown.narrow(channel), lambda result, error: None)
+            self._queue.submit_for(channel.name, self._wiring.pushdown.narrow(channel))
         if why := (yield from self._scheduler.recover(channel, also, prefers)):
             yield from self._wiring.tidy((node, Undeploy(stage, True)) for node, stage in also)
             if self._context.keeps(channel):

@@ -108,6 +108,7 @@ def test_what_a_broker_ran_goes_on_as_soon_as_it_comes_back(scene: Scene) -> Non
 def test_who_waits_for_its_turn_to_join_bears_its_name_already(scene: Scene, answers: bool) -> None:
     """The one before it, which it has replaced, does not get it back meanwhile."""
     scene.supplier("east", "JFK")
+    scene.subscribe("west", "x")  # so its successor waits for this channel
     gone(scene, "east", "frozen")
     busy = scene.begin("hub", Subscribe("x", "hub", 77))  # which is told to a frozen process
     gone(scene, "west", "killed")

@@ -1,0 +1,102 @@
+"""Handles the loss of a process family by family, each as soon as its running change has ended.
+
+The topology names processes without their incarnation. So a successor joins only when no family
+has a part at its predecessor any more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+
+from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.request_queue import RequestQueue, Turn, gather
+from activebroker.directory.engine.scopes import Scope
+from activebroker.directory.model.channels import Channel, Derived, Made
+from activebroker.directory.model.graph import origins
+from activebroker.directory.recovery.teardown import Teardown
+
+
+@dataclass(slots=True, eq=False)
+class _Loss:
+    """The loss of a process within one scope, until it has been handled."""
+
+    scope: Scope
+    has_parts: bool  # if not, the running change may still add one
+    done: Done | None = None
+
+
+class Losses:
+    def __init__(self, context: Context, queue: RequestQueue, teardown: Teardown) -> None:
+        self._graph = context.graph
+        self._queue = queue
+        self._teardown = teardown
+        self._pending: dict[str, list[_Loss]] = {}  # by process
+
+    def submit(self, node: str, blames: bool, done: Done | None = None) -> None:
+        """Queue the changes for a process that is gone. `blames`: its filters may have killed
+        it. `done` is called when the families in which it had a part have handled that."""
+        roots = self.roots_with(node)
+        busy, free = self._queue.divide(roots)
+        note = self._teardown.death_of(node) if blames else None
+        turns: list[Turn] = []
+        if note is not None and len(free) > 1:  # whether a filter is blamed depends on the others
+            together = frozenset[str]().union(*free)
+            turns.append(Turn(note(together), scope=together))
+        # At least one, since the end of a change is what reviews leases, groups and sources.
+        scopes: list[Scope] = [*busy, *(free or [frozenset[str]()])]
+        awaited = []
+        for scope in scopes:
+            loss = _Loss(scope, scope is None or not scope.isdisjoint(roots))
+            awaited += [partial(setattr, loss, "done")] * loss.has_parts
+            self._pending.setdefault(node, []).append(loss)
+            ended = partial(self._ended, node, loss)
+            turns.append(Turn(self._lose(node, loss, note), ended, scope=scope))
+        if done is not None and gather(awaited, (), done) is not None:
+            done(None, None)
+        self._queue.submit_all_first(turns)
+
+    def holds(self, node: str) -> bool:
+        """Whether a family still has a part at a lost process of this name."""
+        for loss in self._pending.get(node, ()):
+            loss.has_parts = loss.has_parts or bool(self.roots_with(node, loss.scope))
+            if loss.has_parts:
+                return True
+        return False
+
+    def succeeded(self, node: str) -> None:
+        """A successor has joined: whatever gets its name from now on is not lost."""
+        self._pending.pop(node, None)
+
+    def roots_with(self, node: str, scope: Scope = None) -> set[str]:
+        """The names of the roots at or below which a process has a part."""
+        channels = [e for e in self._graph.within(scope) if node in self._nodes(e)]
+        channels += [e.channel.root for e in self._queue.under_way() if node in e.plan.involved]
+        roots = {root for each in channels for root in origins(each)}
+        return roots if scope is None else roots & scope
+
+    def _nodes(self, channel: Channel) -> Iterator[str]:
+        for parts in (channel.outlets, channel.left, channel.inlets):
+            yield from (each.node for each in parts.values())
+        relays = self._graph.relays_of(channel)
+        yield from (relay.owner for relay in relays)
+        made: list[Made] = [channel] if isinstance(channel, Derived) else [*relays]
+        yield from (node for each in made for node, _ in each.recovery.fallen)
+
+    def _lose(
+        self, node: str, loss: _Loss, note: Callable[[Scope], Change[None]] | None
+    ) -> Change[None]:
+        if loss not in self._pending.get(node, ()):
+            return
+        loss.has_parts = True
+        if note is not None:
+            yield from note(loss.scope)
+        yield from self._teardown.lose(node, died=False, scope=loss.scope)
+
+    def _ended(self, node: str, loss: _Loss, *_: object) -> None:
+        if pending := [each for each in self._pending.pop(node, ()) if each is not loss]:
+            self._pending[node] = pending
+        if loss.done is not None:
+            loss.done(None, None)
