@@ -25,6 +25,8 @@ class NextHops:
         self.seen: dict[str, str] = {}  # through whom each device, or stranger, was last heard
         self.detours: dict[str, tuple[float, float]] = {}  # since when; the next direct attempt
         self._direct: dict[str, float] = {}  # when a detour has ended
+        # Restarted gateways that forward already. Their join may wait for an answer of their site.
+        self._joining: set[str] = set()
         self._peers, self._me, self.hub = peers, peers.me, hub
         self._changed_at = 0.0
 
@@ -42,7 +44,7 @@ class NextHops:
         if me.gateway and via == me.name:
             return peer, None  # devices dial
         if hub is None or hub.name == me.name:
-            return (via, None) if self.is_gateway(via) else (peer, address)
+            return (via, None) if self.is_gateway(via) or via in self._joining else (peer, address)
         if not via and (member is None or is_letter):
             return peer, address
         if member is not None and not (me.site or member.site) and self._reaches(member):
@@ -58,6 +60,8 @@ class NextHops:
         member = self._peers.members.get(origin)
         self.seen.pop(origin, None)
         is_device = parcel.hops == 1 and not me.site and self.is_gateway(source)
+        if parcel.hops == 1 and not is_device and member is not None and member.via == source:
+            self._joining.add(source)
         if is_device or (parcel.hops and member is None):
             self.seen[origin] = source
         elif not parcel.hops and me.gateway and member is not None and member.via:
@@ -75,6 +79,7 @@ class NextHops:
     def forget(self, peer: str) -> None:
         self.detours.pop(peer, None)
         self._direct.pop(peer, None)
+        self._joining.discard(peer)
         if self._me.gateway:  # the hub may have seen its successor
             self.seen.pop(peer, None)
 

@@ -15,8 +15,9 @@ from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import PROTOCOL_VERSION, Frame, encode
 from activebroker.protocol.messages import Greet, Heard
 from activebroker.protocol.parcel import MARK, PIECE, Parcel, wrap
+from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import Member
-from activebroker.simulation.model.filters import Count
+from activebroker.simulation.model.filters import Above, Count, envelope_of
 from activebroker.simulation.world.host import Host
 from activebroker.transport.contexts import context_of
 
@@ -134,6 +135,25 @@ def test_a_cut_leg_expels_nobody_at_the_other_end_of_the_way(cut, may_go, second
     scene.net.run_for(30)
     assert members - scene.directory.members.keys() <= set(may_go.split())
     assert "pump" in may_go or sink.traces == COUNTED
+
+
+@pytest.mark.parametrize("replicated", [False, True])
+@pytest.mark.parametrize("at", ["dallas", "rome"])
+def test_a_gateway_restarts_while_a_change_waits_for_its_site(at, replicated):
+    """With a filter at the gateway, its join has to wait for a recovery that needs the site."""
+    scene = sites(replicated=replicated)
+    source, sink = scene.supplier("desk", "A"), scene.subscribe("desk", scene.derive(Count, at))
+    above, desk = scene.derive(Above, "atlanta"), scene.host("desk").member
+    source.publish(0, 0, 0)
+    scene.settle()
+    scene.net.kill("rome")
+    answer = scene.begin("west", Reconfigure(above, envelope_of(Above, (1,)), "west", 60.0))
+    source.publish(0, 0, 0)
+    scene.net.run_for(2.0)
+    scene.net.start_at_once("rome")
+    scene.net.run_for(FOUND_LOST)
+    assert scene.directory.members.get("desk") == desk and scene.host("rome").joined
+    assert answer.done and answer.error is None and sink.traces == COUNTED
 
 
 def test_a_gateway_is_the_last_place_for_a_lost_filter():
