@@ -29,6 +29,15 @@ class Indexed(UserDict[K, V]):
         """The values with a label, in the order in which they got it."""
         return list(self._under[label].values()) if label in self._under else []
 
+    def count_under(self, label: Hashable) -> int:
+        return len(self._under.get(label, ()))
+
+    def add_label(self, key: K, label: Hashable) -> int:
+        """Give a value one more label, and keep its others. Returns how many it has."""
+        self._labels[key][label] = None
+        self._under.setdefault(label, {})[key] = self.data[key]
+        return len(self._labels[key])
+
     def unlabel(self, key: K, label: Hashable) -> None:
         """Take a label from a value, if it has it."""
         if self._labels[key].pop(label, 0) is None:

@@ -7,6 +7,7 @@ inlet over to a relay, the flow comes from the relay's outlet instead.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
+from functools import cache
 
 from activebroker.core.indexed import Indexed
 from activebroker.directory.model.channels import (
@@ -110,12 +111,14 @@ class Graph:
 
     def add_outlet(self, source: Channel | Relay, outlet: Outlet) -> None:
         source.outlets[outlet.id] = outlet
-        # Put in again, for its labels. One that is not in the topology yet gets them when it comes.
+        # One that is not in the topology yet gets its labels when it comes.
         if isinstance(source, Relay):
             if self.relays.get(source.name) is source:
                 self.relays[source.name] = source
         elif self.channels.get(source.name) is source:
-            self.channels[source.name] = source
+            labels = self.channels.add_label(source.name, outlet.id)
+            if labels > 2 * (len(source.outlets) + len(source.left)) + MANY:
+                self.channels[source.name] = source  # drops those of former outlets
 
     def with_outlet(self, outlet_id: int) -> list[Channel | Relay]:
         """The channel or relay that has an outlet, also one that has `left`; it may have had it."""
@@ -355,16 +358,14 @@ class Graph:
     ) -> Iterator[tuple[Outlet, Inlet]]:
         """The pairs of outlet and inlet that should be connected and are not; of all inlets of the
         channel, or of these."""
+        unlinked = self._unlinked(channel)
         for inlet in channel.inlets.values() if inlets is None else inlets:
             if inlet.relays:
                 continue  # a relay is connected where it is placed
             if inlet.unfed:
                 continue
-            linked = self._linked(inlet.subscribers)
-            for own in channel.outlets.values():
-                here = own.node == inlet.node
-                lacks = _stream(own) not in linked and (here or not inlet.beside)
-                if lacks and reaches(channel, own, inlet):
+            for own in unlinked(inlet.subscribers):
+                if (own.node == inlet.node or not inlet.beside) and reaches(channel, own, inlet):
                     yield self.serving(channel, own, inlet), inlet
 
     def unserved(self, child: Derived) -> list[str]:
@@ -393,6 +394,25 @@ class Graph:
             if flows or reaches(child.parent, outlet, child):
                 feeds.append((flows[0].outlet if flows else outlet, flows))
         return feeds
+
+    def _unlinked(self, channel: Channel) -> Callable[[int | str], list[Outlet]]:
+        """Returns a function for the outlets of a channel whose streams are not `_linked`."""
+        outlets, newest = channel.outlets, None
+        if len(outlets) > MANY and isinstance(outlets, dict) and not self.relays_of(channel):
+            newest = next(reversed(outlets.values()))
+        served = {flow.inlet.subscribers for flow in self.out_of(newest.id)} if newest else ()
+
+        @cache
+        def unlinked(subscribers: int | str) -> list[Outlet]:
+            # The usual case, which must not cost time for each of the other suppliers.
+            if newest is not None and newest.supplier and subscribers not in served:
+                label = ("into", subscribers) if isinstance(subscribers, int) else subscribers
+                if self.flows.count_under(label) == len(outlets) - 1:
+                    return [newest]
+            linked = self._linked(subscribers)
+            return [each for each in outlets.values() if _stream(each) not in linked]
+
+        return unlinked
 
     def _linked(self, subscribers: int | str) -> set[int | str]:
         """The streams that flow to an inlet, or to the inlets of a filter at its suppliers."""

@@ -83,7 +83,7 @@ class Inlet:
         self.sources: dict[int, tuple[str, str]] = {}
         # Those of them whose flow has ended, with what had come by then.
         self.leaving: dict[int, Offsets] = {}
-        self._own_flows: dict[int, InFlow] = {}  # by outlet: those of spools and sources
+        self._own_flows: dict[int, InFlow] = {}  # by outlet: those that suppliers send themselves
         self.direct = False  # fed by suppliers themselves, or by a log
         self.ends = False  # with its flow, though the channel continues
         self.had: Offsets = {}  # how far the subscription had come at the node before
@@ -191,7 +191,7 @@ class Inlet:
             self.leaving.pop(outlet, None)
         flow = self.flows[flow_id] = InFlow(flow_id, source, outlet, _EMPTY, supplier, recovers)
         flow.window, flow.elastic = window, elastic
-        if supplier is not None and begins is not None and not recovers:
+        if supplier is not None and not recovers:
             if len(self._own_flows) > 2 * len(self.flows):
                 self._own_flows = {o: f for o, f in self._own_flows.items() if f.id in self.flows}
             self._own_flows[outlet] = flow
@@ -289,8 +289,8 @@ class Inlet:
         return self.received
 
     def concerns(self, outlet: int, upto: Offsets) -> bool:
-        """Whether an outlet needs this acknowledgement. An idle device must not pay for those of
-        all other suppliers."""
+        """Whether an outlet needs this acknowledgement. An idle supplier must not pay for those
+        of all others."""
         flow = self._own_flows.get(outlet)
         return flow is None or flow.id not in self.flows or flow.supplier in upto
 
@@ -412,7 +412,7 @@ class Inlet:
     def _release(self, ended: int) -> list[tuple[InFlow, Item]]:
         free: list[tuple[InFlow, Item]] = []
         self._ended.add(ended)
-        for flow in list(self.flows.values()):
+        for flow in [each for each in self.flows.values() if each.after]:
             if ended in flow.after:
                 flow.after -= {ended}
                 if not flow.after:
