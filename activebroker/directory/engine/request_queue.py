@@ -25,8 +25,10 @@ from activebroker.directory.engine.changes import (
     Until,
 )
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.load_limit import LoadLimit
 from activebroker.directory.engine.move_plan import Input, PlannedMove
 from activebroker.directory.engine.scopes import Scope, scope_of
+from activebroker.protocol.orders import Deploy
 from derivation.initiator import Begun, DeadlinePassed, GivenUp
 from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, Started
 
@@ -83,6 +85,7 @@ class RequestQueue:
         self._happened: deque[Turn] = deque()
         self._queue: deque[Turn] = deque()
         self._running: list[Turn] = []
+        self._loads = LoadLimit()
         self._current: Turn | None = None  # whose code executes now
         self._depth = 0  # of `_resume`: no change begins in the middle of another's step
         self._is_due = False  # `go_on` was called meanwhile
@@ -343,8 +346,12 @@ class RequestQueue:
     def _ask(
         self, calls: Calls, patience: float, minor: tuple[type[Exception], ...], then: Done
     ) -> Answered | None:
-        call = self._context.call
-        return gather([partial(call, node, body, patience) for node, body in calls], minor, then)
+        tasks: list[Callable[[Done], None]] = []
+        for node, body in calls:
+            send = partial(self._context.call, node, body, patience)
+            loads = isinstance(body, Deploy)
+            tasks.append(partial(self._loads.call, node, self._current, send) if loads else send)
+        return gather(tasks, minor, then)
 
     def _handle(self, planned: PlannedMove, input: Input) -> None:
         finish = planned.handle(input, self._context)

@@ -16,7 +16,7 @@ from functools import reduce
 
 from activebroker.core.errors import Cause, PayloadRefused, Unreachable
 from activebroker.core.timeouts import CANDIDATE_PROBE_TIMEOUT
-from activebroker.directory.engine.changes import Attempt, Change
+from activebroker.directory.engine.changes import Attempt, Change, Together, in_groups
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.scopes import Scope
@@ -168,7 +168,8 @@ class RecoveryScheduler:
                 self._cut_off.setdefault(made.name, {})[supplier] = now
         acquitted = set(self._tried_before(node, lost, death))
         self._closed = [each for each in self._closed if each.node != node]
-        for each in lost:
+
+        def note(each: Made) -> Change[None]:
             stuck, sent = yield from self._stuck(each)
             record = self._records.setdefault(each.name, Record())
             record.sent = sent
@@ -176,6 +177,9 @@ class RecoveryScheduler:
                 record.placed, record.excused = None, record.excused + 1
             else:
                 record.died(node, death.at, stuck)
+
+        for group in in_groups(lost):  # a silent supplier costs its timeout only once
+            yield Together([note(each) for each in group])
         filters = [each for each in lost if not each.harmless and each not in acquitted]
         if filters:
             death.blamed += [(self._records[each.name], inputs_of(each)) for each in filters]

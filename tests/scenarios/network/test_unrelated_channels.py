@@ -8,6 +8,7 @@ import pytest
 from scene_for_tests import COUNTED, FOUND_LOST, Scene, Source
 
 from activebroker.core.errors import NameTaken
+from activebroker.directory.engine.load_limit import MAX_LOADING
 from activebroker.directory.engine.scopes import scope_of
 from activebroker.events.wire import describe
 from activebroker.filters import FIFOFilter, FilterSpec
@@ -148,6 +149,21 @@ def test_several_families_move_at_once_while_a_broker_restarts(seed):
     scene.net.run_until(lambda: all(len(sink.traces) >= 6 for _, sink in jobs))
     scene.settle()
     assert [sink.traces for _, sink in jobs] == [COUNTED] * 3
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_a_broker_loads_the_filters_of_a_few_families_at_a_time(dies):
+    scene, names = Scene(), "abcdefgh"
+    for name in names:
+        scene.ask("west", OpenChannel(name, describe(ITEM)))
+    scene.host("dallas").pause()
+    requests = (Derive(name, None, envelope_of(Count), "dallas", "west") for name in names)
+    answers = [scene.begin("west", each) for each in requests]
+    scene.net.run_for(1.0)
+    assert len(scene.net.directory.calls.pending) == MAX_LOADING
+    scene.net.kill("dallas") if dies else scene.host("dallas").resume()
+    scene.net.run_until(lambda: all(each.done for each in answers))
+    assert {each.error is not None for each in answers} == {dies}
 
 
 def test_filters_of_several_families_are_spread_over_the_brokers_that_are_left():
