@@ -157,6 +157,9 @@ class Membership:
         no copy of the directory."""
         if isinstance(body, Join):
             self._joining[body.member.name] = body.member
+            if body.member.gateway and self.losses.holds(body.member.name):
+                # The recovery that it waits for may need the answers of devices with tokens.
+                self._context.tell_invited(body.member.name)
         elif body.name in self._members:
             self._context.excused[body.name] = None
 

@@ -13,6 +13,7 @@ from activebroker.node.inputs import FrameArrived
 from activebroker.node.links import forwarding
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import PROTOCOL_VERSION, Frame, encode
+from activebroker.protocol.members import PUBLISH, Invited
 from activebroker.protocol.messages import Greet, Heard
 from activebroker.protocol.parcel import MARK, PIECE, Parcel, wrap
 from activebroker.protocol.requests import Reconfigure
@@ -154,6 +155,21 @@ def test_a_gateway_restarts_while_a_change_waits_for_its_site(at, replicated):
     scene.net.run_for(FOUND_LOST)
     assert scene.directory.members.get("desk") == desk and scene.host("rome").joined
     assert answer.done and answer.error is None and sink.traces == COUNTED
+
+
+def test_a_restarted_gateway_admits_the_tokens_that_the_recovery_of_its_filter_needs():
+    scene = sites()
+    scene.net.invite(Invited("acme", "acme", ((PUBLISH, "x"),)))
+    add(scene, "~acme:till", "s", "rome")
+    sink = scene.subscribe("west", scene.derive(Count, "rome"))
+    source = scene.supplier("~acme:till", "acme.A")
+    scene.net.kill("rome")
+    source.publish(*[0] * 6)
+    scene.net.start_at_once("rome")
+    scene.net.run_until(lambda: bool(scene.host("rome").node.guard.invited))
+    assert "rome" not in scene.directory.members
+    scene.net.run_for(FOUND_LOST)
+    assert "~acme:till" in scene.directory.members and sink.traces == COUNTED
 
 
 def test_a_gateway_is_the_last_place_for_a_lost_filter():
