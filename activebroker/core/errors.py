@@ -73,6 +73,7 @@ class Cause(StrEnum):
     SLOW_CONSUMER = "slow_consumer"  # `when_slow` has dropped the events
     CONSUMER_AWAY = "consumer_away"  # the subscription's process was cut off from the fabric
     SUPPLIER_AWAY = "supplier_away"  # the supplier's process was
+    LETTERS_DROPPED = "letters_dropped"  # the events have failed, and their letters are not kept
     SEVERAL = "several"  # gaps with different causes were merged
     # Requests that are never carried out
     IS_LOG = "is_log"

@@ -8,9 +8,9 @@ by that name; filters, predicates and consumers see the supplier's.
 from __future__ import annotations
 
 _MARK = "\x1freplayed by "
-# Not a supplier's: the merged stream of an aligned filter, by which its failures are noted.
-MERGED = "\x1fmerged"
-# Nor is this: the one stream of parcels of a shared keyed filter on several brokers.
+# Follows the name of a stream, for failures in a run without input: of a hook, or of held events.
+WITHOUT_INPUT = _MARK
+# Not a supplier's: the one stream of parcels of a shared keyed filter on several brokers.
 ROUNDS = "\x1frounds"
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from functools import cached_property, partial
+from itertools import chain
 from typing import Any, Protocol
 
 from msgspec import structs
@@ -50,7 +52,7 @@ class DeadLetter(Failure, frozen=True, dict=True):
 
     `number` counts the channel's failures from 1; it is 0 if this process knows the failure only
     from the filter. `replayable` is true if the event is kept. `in_doubt` is true if the event
-    failed just before a crash, and may have succeeded since or still succeed; it is replayed only
+    may have had its effect, as when a sink dies during a replay; such a letter is replayed only
     if named explicitly. `projection` names the fields that the event has, if the filter was sent
     only some; else it is None.
     """
@@ -113,7 +115,15 @@ class DeadLetters(FailureLog):
         return len(self) > 0
 
     def __iter__(self) -> Iterator[DeadLetter]:
-        return iter(self.read())
+        first = self._read(0, MOST_LETTERS)
+        # Those on disk may be millions.
+        return chain(first, self._later(first[-1].number) if len(first) >= MOST_LETTERS else ())
+
+    def _later(self, after: int) -> Iterator[DeadLetter]:
+        last = self._counts().last
+        while after < last and (letters := self._read(after, MOST_LETTERS)):
+            yield from letters
+            after = letters[-1].number
 
     @property
     def dropped(self) -> int:
@@ -132,12 +142,19 @@ class DeadLetters(FailureLog):
 
     def read(self, after: int = 0) -> list[DeadLetter]:
         """The letters that are kept, oldest first; only those with a number above `after`."""
+        return self._read(after, math.inf)
+
+    def _read(self, after: int, enough: float) -> list[DeadLetter]:
         letters: list[DeadLetter] = []
         at, last = after, None
         while (page := self._ask(at)) is not None:
             letters += (self._letter(each, page) for each in page.letters)
             last = page.last if last is None else last  # more may come all the time
-            if not page.letters or (at := page.letters[-1].number) >= last:
+            if (
+                not page.letters
+                or (at := page.letters[-1].number) >= last
+                or len(letters) >= enough
+            ):
                 if not after:
                     self._letters = letters
                 return list(letters)
@@ -166,16 +183,34 @@ class DeadLetters(FailureLog):
         are removed; those that fail again stay, with the new error. `timeout` is for each 1,000.
 
         A letter whose `projection` lacks a field that is needed now stays as it is, and the call
-        raises ReplayFailed after it has replayed the others.
+        raises ReplayFailed after it has replayed the others. So does a letter whose supplier has
+        yet to send events again after a recovery, once `timeout` has passed.
 
         Raises Closed, and ReplayFailed; it is safe to call this again after an error.
         """
-        body = ReplayLetters(self._channel, timeout, _numbers(letters))
+        body = ReplayLetters(self._channel, timeout, _numbers(letters), waits=True)
         succeeded = narrow = 0
+        end, awaited = time.monotonic() + timeout, set[str]()
         while True:
             with self._member.steady():  # not repeated on another node: the count would be wrong
                 done: Round = self._member.request(body, timeout + REQUEST_TIMEOUT)
+            if done.awaited and body.waits:  # here, so that the directory can serve the supplier
+                time.sleep(LAST_LOOK)
+                body = structs.replace(body, waits=time.monotonic() < end)
+                continue
             succeeded, narrow = succeeded + done.succeeded, narrow + done.narrow
+            end, awaited = time.monotonic() + timeout, awaited | {*done.awaited}
+            if done.after >= done.upto and awaited:
+                raise ReplayFailed(
+                    f"Some dead letters of channel {self._channel!r} stay: supplier "
+                    f"{min(awaited)!r} has yet to send its last events again. Of the others, "
+                    f"{succeeded:,} succeeded. Replay again when the supplier is back. If it is "
+                    "gone for good, name the letters, or publish their events and discard them.",
+                    cause=Cause.SUPPLIER_AWAY,
+                    channel=self._channel,
+                    succeeded=succeeded,
+                    supplier=min(awaited),
+                )
             if done.after >= done.upto and narrow:
                 raise ReplayFailed(
                     f"{narrow:,} of the dead letters of channel {self._channel!r} stay: they have "

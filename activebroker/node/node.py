@@ -179,6 +179,7 @@ class Node(Components):
                 set_timer=self._set_timer,
                 now=self._time,
                 read_blocks=self.plane.tables.read,
+                write_blocks=self.plane.blocks.put,
                 era=era,
             )
             self.directory = Directory(me, outside, budget, stored)

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
 
 from activebroker.events import TypeDescription
-from activebroker.protocol.specs import Offset, Offsets, Request
-from derivation.protocol import Message
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets, Request
+from derivation.protocol import Count, Message
 
-MOST_LETTERS, MOST_BYTES = 10_000, 16 << 20  # that a channel keeps
+MOST_LETTERS, MOST_BYTES = 10_000, 16 << 20  # that a channel keeps in memory
+MOST_STORED_BYTES = 1 << 30  # that it keeps on disk besides, with a data directory
+SEGMENT, BLOCK_PREFIX = "letter segment", "letters-"  # the kind of those records; their blocks
 PAGE_LETTERS, PAGE_BYTES = 1000, 1 << 20  # that are read, or replayed, at a time
+BUSY = "an earlier replay is still under way"  # an answer to `FeedLetters`
 
 Numbers = Annotated[tuple[int, ...], msgspec.Meta(max_length=MOST_LETTERS)]
 Types = dict[str, TypeDescription]  # by fingerprint
@@ -48,6 +52,7 @@ class Failed(msgspec.Struct, frozen=True):
     upto: Offset
     count: int
     letters: tuple[Letter, ...]
+    overtaken: bool = False  # the output of later events may leave before a checkpoint
 
 
 class Replayed(msgspec.Struct, frozen=True):
@@ -55,6 +60,14 @@ class Replayed(msgspec.Struct, frozen=True):
 
     succeeded: Numbers = ()
     failed: tuple[Letter, ...] = ()  # with their new errors, and without their events
+
+
+class Covered(msgspec.Struct, frozen=True):
+    """How far a checkpoint has come that the directory lacks: one in a spool, or a sink's mark."""
+
+    inputs: Offsets
+    failures: Offset = NOWHERE  # see `Checkpoint`
+    resumed: bool = False  # the stage starts from there, and gets the later events again
 
 
 class LettersPosted(Message, frozen=True):
@@ -65,8 +78,8 @@ class LettersPosted(Message, frozen=True):
     failed: tuple[Failed, ...] = ()
     types: Types = {}
     replayed: Replayed | None = None
-    covered: Offsets = {}  # the inputs of a checkpoint that a spool has
-    resumed: tuple[str, ...] = ()  # streams that the stage reads again from there
+    dropped: dict[str, Count] = {}  # by supplier, the first failure that has no letter
+    covered: Covered | None = None
 
 
 class Run(msgspec.Struct, frozen=True):
@@ -121,6 +134,7 @@ class Round(msgspec.Struct, frozen=True):
     after: int
     upto: int
     narrow: int = 0  # letters that were left out, since they lack fields
+    awaited: tuple[str, ...] = ()  # suppliers that have to send events again before their letters
 
 
 class ReplayLetters(Request, frozen=True):
@@ -131,6 +145,7 @@ class ReplayLetters(Request, frozen=True):
     numbers: Numbers | None = None  # None: all
     after: int = 0
     upto: int | None = None  # None: up to the last, once the filter has had what was sent to it
+    waits: bool = False  # replay none of the page if a supplier is `awaited`
 
     answer = Round
 
@@ -142,3 +157,15 @@ class DiscardLetters(Request, frozen=True):
     numbers: Numbers | None = None
 
     answer = int
+
+
+def a_page(letters: Iterable[Letter]) -> tuple[Letter, ...]:
+    """The first letters, as many as go into one message."""
+    page: list[Letter] = []
+    nbytes = 0
+    for letter in letters:
+        page.append(letter)
+        nbytes += letter.nbytes
+        if len(page) >= PAGE_LETTERS or nbytes >= PAGE_BYTES:
+            break
+    return tuple(page)

@@ -263,7 +263,7 @@ class Checkpoint(msgspec.Struct, frozen=True):
     # Its offsets are only those that have changed since the stage's last checkpoint. A channel may
     # have had millions of suppliers.
     incremental: bool = False
-    released: int = 0  # of an aligned filter: see `Standing`
+    failures: Offset = NOWHERE  # the `stream` of its stage, and its failed runs without input
 
 
 def later(one: Offsets, other: Offsets) -> Offsets:
@@ -300,7 +300,7 @@ def merged(before: Checkpoint | None, new: Checkpoint, partial: bool = False) ->
         inputs,
         outputs,
         tuple(each for each in saved.values() if each.upto > outputs.get(each.supplier, NOWHERE)),
-        released=new.released,
+        failures=max(before.failures, new.failures),
     )
 
 

@@ -11,7 +11,7 @@ from activebroker.events import Batch
 from activebroker.filters import Envelope
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.protocol.roles import FilterRole, PartRole, RelayRole, Role
-from activebroker.protocol.specs import Checkpoint, Horizon, is_foreign
+from activebroker.protocol.specs import Checkpoint, Horizon, Offsets, is_foreign
 from predicate_extract.algebra.projection import Projection
 
 # What a place shows before it takes a filter over: that it can make an instance, and with "imports"
@@ -38,6 +38,7 @@ class Savepoint(msgspec.Struct, frozen=True):
 
     envelope: Envelope
     checkpoint: Checkpoint
+    replayed: tuple[int, ...] = ()  # the dead letters that have succeeded in its last replay
 
 
 class StageSpec(msgspec.Struct, frozen=True):
@@ -64,7 +65,8 @@ class StageSpec(msgspec.Struct, frozen=True):
     durable: bool = False  # its fabric has data directories
     spooled: str = ""  # the name of its checkpoint in the spool of its process
     seed: Savepoint | None = None  # to continue from, if the spool has none
-    unsettled: tuple[str, ...] = ()  # streams with failures that this checkpoint may not cover
+    unsettled: bool = False  # dead letters depend on how far this checkpoint has come
+    settled: Offsets = {}  # input that it has finished at devices, which may send it again
     awaited: tuple[str, ...] = ()  # subscribers that have yet to join a restarted fabric
     proof: Proof = ""
 

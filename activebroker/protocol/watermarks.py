@@ -51,11 +51,13 @@ class TellIdle(Request, frozen=True):
 
 class ReportBehind(Request, frozen=True):
     """Answer with the suppliers of which something has not left a stage: of what it was `sent`, or
-    of its `output`. None if there is no such stage."""
+    of its `output`. None if there is no such stage. With `repeats`, answer with those of which a
+    subscriber has output, after the offsets in `sent`, that the stage has yet to make again."""
 
     stage: int
     sent: Offsets
     output: bool
+    repeats: bool = False
 
     answer = tuple[str, ...] | None
 

@@ -16,10 +16,12 @@ from activebroker.core.decoding import UNDECODABLE, decode
 from activebroker.core.errors import Cause, DataDamaged, DataUnavailable
 from activebroker.events.wire import PROJECTION_KEY
 from activebroker.protocol.copies import ROSTER, Head, Key, Record, Roster, Stamp
+from activebroker.protocol.letters import SEGMENT
 
 FORMAT = 1  # of a new database
 PROJECTED = 2  # once it has had projected events, which readers of format 1 would take for damaged
-NEWEST = 3  # once it has had `OF_DEVICES`: earlier readers would not wait for an absent device
+DEVICES = 3  # once it has had `OF_DEVICES`: earlier readers would not wait for an absent device
+NEWEST = 4  # once it has had segments of dead letters, which earlier readers would delete
 OF_DEVICES = "device", "answer"  # kinds of records
 IN_STORE = b"\xa8in_store\xc3"  # of a `LogSpec`: earlier readers would take its URL for a path
 APPLICATION = int.from_bytes(b"ABdd")
@@ -111,6 +113,8 @@ class Database:
                 if each.key[1] in OF_DEVICES or (
                     each.key[1] == "channel" and IN_STORE in each.value
                 ):
+                    self._require(DEVICES)
+                elif each.key[1] == SEGMENT:
                     self._require(NEWEST)
                 elif PROJECTION_KEY in each.value:
                     self._require(PROJECTED)

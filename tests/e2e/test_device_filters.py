@@ -366,7 +366,7 @@ def test_tables_numbered_batches_and_shared_objects(site: Site) -> None:
 
 
 @pytest.mark.parametrize("moves", [False, True])
-def test_only_letters_that_the_spool_does_not_cover_are_in_doubt(site: Site, moves: bool) -> None:
+def test_letters_that_the_spool_does_not_cover_are_rolled_back(site: Site, moves: bool) -> None:
     failing = site.logged(lambda r: 1 / (r.n % 10) > 0, "failing")
 
     def doubts() -> list[bool]:
@@ -377,10 +377,10 @@ def test_only_letters_that_the_spool_does_not_cover_are_in_doubt(site: Site, mov
     device("globals().update(is_full=True), publish(11)")
     until(lambda: doubts() == [False, False], "the second letter is posted")
     site.lose(device)
-    assert doubts() == [False, True]
+    assert doubts() == [False, False]
     if moves:
         failing.move("hub")
-        assert doubts() == [False, True]
+        assert doubts() == [False]
     device.start()
     device.send(20)
     assert doubts() == [False, False]

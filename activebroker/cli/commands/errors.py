@@ -65,8 +65,8 @@ def errors(
         return
     with visit("errors", address, key) as fabric:
         letters = _failing(fabric, channel).errors
-        chosen = [each for each in letters if not numbers or each.number in numbers]
-        if unknown := sorted(set(numbers or ()) - {each.number for each in chosen}):
+        chosen = {e.number for e in letters if not numbers or e.number in numbers}
+        if unknown := sorted(set(numbers or ()) - chosen):
             raise InvalidOption(f"Channel {channel!r} keeps no dead letter {unknown[0]}.")
         if discard:
             count = letters.discard(numbers)
@@ -74,12 +74,12 @@ def errors(
             report_outcome(text, {"channel": channel, "discarded": count}, as_json)
         elif replay:
             count = letters.replay(numbers)
-            left = len({each.number for each in chosen} & {each.number for each in letters})
+            left = len(chosen & {each.number for each in letters})
             text = f"Dead letters of {channel} that have succeeded: {count:,}; left: {left:,}."
             report_outcome(text, {"channel": channel, "replayed": count, "left": left}, as_json)
             raise typer.Exit(STILL_FAILING if left else 0)
         else:
-            for each in chosen:
+            for each in (e for e in letters if e.number in chosen):
                 _show(each, traceback, as_json, raw)
             counts = letters.counts()
             _note(_totals(channel, counts["kept"], counts["dropped"]))

@@ -276,7 +276,7 @@ class Execution:
         counts = failures.letters.counts()
         failures.count = counts["failed"] - failures.before
         if failures.shown < SHOWN and counts["last"] > failures.last:
-            for letter in failures.letters.read(failures.last)[: SHOWN - failures.shown]:
+            for letter in failures.letters._read(failures.last, SHOWN)[: SHOWN - failures.shown]:
                 self._reporter.failure(letter, with_traceback=not failures.shown)
                 failures.shown += 1
                 counts["last"] = max(counts["last"], letter.number)

@@ -35,6 +35,7 @@ class Outside:
     set_timer: Callable[[DirectoryTimer, float | None], None]
     now: Callable[[], float]
     read_blocks: Callable[[list[str], Callable[[object], None], dict[str, bytes]], None]
+    write_blocks: Callable[[dict[str, bytes]], None]  # a record has to name each
     era: int = 0  # higher than the numbers of all streams of earlier fabrics
 
 

@@ -12,6 +12,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from activebroker.core.combinations import Feature, check
+from activebroker.core.streams import supplier_in
 from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
@@ -45,20 +46,32 @@ def for_device(context: Context, channel: Derived, node: str, spec: StageSpec) -
             saved = tuple(each for each in last.saved if each.supplier in own)
             offsets = of_suppliers(last.inputs, own), of_suppliers(last.outputs, own)
             seed = Savepoint(envelope, Checkpoint(state, *offsets, saved))
-    if (ledger := ledger_of(context, channel)).tally.spans:
-        spec = replace(spec, unsettled=ledger.unsettled(devices_at(root, [context.members[node]])))
+    if (ledger := ledger_of(context, channel)).tally.last:
+        member = context.members[node]
+        is_open = ledger.unsettled(devices_at(root, [member])) or ledger.lent(member.spool)
+        spec = replace(spec, unsettled=bool(is_open))
     # A device that has restarted together with the fabric does not know whom it served.
     awaited = tuple(f"inlet {id}" for id in channel.recovery.expected if id not in channel.inlets)
     key = key_of(channel, channel.recovery.generation)
     return replace(spec, spooled=key, seed=seed, awaited=awaited)
 
 
+def leaving(
+    context: Context, channel: Derived, away: list[str], stages: dict[str, StageSpec]
+) -> None:
+    """A filter is about to move to these stages, without the devices that are `away`."""
+    ledger, root = ledger_of(context, channel), channel.root
+    if not channel.recovers:  # only a spool sends events again that it has had at its suppliers
+        spooled = root.devices.keys() | root.retired.keys()
+        ledger.commit(lambda span: supplier_in(span.stream) not in spooled)
+    if can_leave(channel) and (settled := ledger.settled(away)):
+        stages.update({node: replace(spec, settled=settled) for node, spec in stages.items()})
+
+
 def left(context: Context, channel: Derived, away: list[str]) -> None:
     """A filter has moved without these devices, and gets their unacknowledged events again."""
     if away and not is_at_suppliers(channel):
-        ledger = ledger_of(context, channel)
-        ledger.doubt(set(ledger.unsettled(set(away))))
-        ledger.expect_again(set(away))
+        ledger_of(context, channel).expect_again(set(away))
 
 
 def check_fit(context: Context, channel: Derived, envelope: Envelope, nodes: Iterable[str]) -> None:

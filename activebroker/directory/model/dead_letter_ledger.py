@@ -1,50 +1,38 @@
-"""A channel's dead letters and the counts of its failures, as records.
+"""A channel's dead letters and the counts of its failures, kept in step with its checkpoints.
 
-Recovery gives a filter its input since the last checkpoint again, and the filter fails again. So
-until a checkpoint covers them, failures are also noted by their offsets, in *spans*. Recovery puts
-the spans in doubt, and a failure in a span that is in doubt is taken for a repetition.
-
-A span that only a checkpoint in a spool covers is *settled*. Its letters are certain, but if the
-filter moves away without that checkpoint, the spool may send it their events again.
+A letter shows as soon as it is posted, and is *committed* by the checkpoint that covers its event.
+Until then a *span* lists it. A recovery rolls the letters back with the state, since their events
+come again. An event that fails again gets its earlier number.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Protocol
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
-from activebroker.core import decoding
+from activebroker.core.decoding import decode
 from activebroker.core.encoding import encoded
-from activebroker.core.streams import MERGED, supplier_in
-from activebroker.events import TypeDescription
-from activebroker.protocol.letters import (
-    MOST_BYTES,
-    MOST_LETTERS,
-    PAGE_BYTES,
-    PAGE_LETTERS,
-    Failed,
-    Letter,
-    Page,
-    Replayed,
-    Types,
+from activebroker.core.streams import WITHOUT_INPUT, supplier_in
+from activebroker.directory.model.dead_letter_store import (
+    LETTER,
+    LetterStore,
+    Shelf,
+    Tally,
+    WriteBlock,
 )
+from activebroker.events import TypeDescription
+from activebroker.protocol.letters import MOST_BYTES, Failed, Letter, Page, Replayed, Types, a_page
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 
-KINDS = "failures", "letter", "letter type", "failed span", "settled span"
-TALLY, LETTER, TYPE, SPAN, SETTLED = KINDS
+TALLY, TYPE, SPAN = "failures", "letter type", "failed span"
+DONE, LOAN = "settled input", "letter loan"
+SETTLED = "settled span"  # which only earlier releases write
+KINDS = TALLY, LETTER, TYPE, SPAN, LOAN  # that a closed channel keeps
 MOST_SPANS = 10_000  # those of suppliers that never come back are never covered
 
-
-class Shelf(Protocol):
-    """Where records are: see `Records`."""
-
-    def of(self, kind: str, channel: str) -> Mapping[str, bytes]: ...
-    def put(self, kind: str, channel: str, name: str, value: bytes) -> None: ...
-    def delete(self, kind: str, channel: str, name: str) -> None: ...
+Entry = tuple[str, str, int, int]  # filter, supplier, sequence number, and the letter's number
 
 
 class Remains:
@@ -53,189 +41,232 @@ class Remains:
 
     def __init__(self, records: Shelf, channel: str) -> None:
         self._values = {kind: dict(records.of(kind, channel)) for kind in KINDS}
+        if (stored := self._values[TALLY].get("")) is not None:
+            tally = replace(decode(stored, type=Tally), stored=0, stored_bytes=0)
+            self._values[TALLY][""] = encoded(tally)
 
     def of(self, kind: str, channel: str) -> Mapping[str, bytes]:
-        return self._values[kind]
+        return self._values.setdefault(kind, {})
 
     def put(self, kind: str, channel: str, name: str, value: bytes) -> None:
-        self._values[kind][name] = value
+        self._values.setdefault(kind, {})[name] = value
 
     def delete(self, kind: str, channel: str, name: str) -> None:
         del self._values[kind][name]
 
 
-class Tally(msgspec.Struct):
-    failed: int = 0
-    replayed: int = 0
-    discarded: int = 0
-    first: int = 1  # no letter has a lower number
-    last: int = 0
-    nbytes: int = 0  # of the letters' records
-    spans: int = 0  # the number of the last one
-    doubts: bool = False  # a span may be in doubt
-
-
-class Span(msgspec.Struct):
-    """See `Failed`. `count` and `letters` are those that recovery has not repeated."""
+class Span(msgspec.Struct, omit_defaults=True):
+    """Failures that are not committed; see `Failed`. Once it is `doubted`, its events may come
+    again: then its `letters` still count, and those that are `withdrawn` do not."""
 
     stream: str
     after: Offset
     upto: Offset
     count: int
-    letters: list[tuple[str, str, int, int]]  # filter, supplier, sequence number, number
+    letters: list[Entry]
     doubted: bool = False
-    passed: bool = False  # by a checkpoint after the recovery, or perhaps by one in a spool
     part: str = ""  # see `Letter`
-    settled: bool = False
+    settled: bool = False  # its letters are certain
+    stored: tuple[int, int] = (0, 0)  # the range of further numbers, in segments
+    overtaken: bool = False
+    suspended: bool = False  # a recovered sink has yet to say whether it gets these events again
+    withdrawn: list[Entry] = []
+    held: list[Letter] = []  # withdrawn letters that return, in doubt, unless they fail again
+
+    @property
+    def numbers(self) -> list[int]:
+        return [*(entry[3] for entry in self.letters), *range(*self.stored)]
+
+    def is_covered(self, inputs: Offsets, failures: Offset) -> bool:
+        """Whether it is before a checkpoint with these fields."""
+        if self.stream.endswith(WITHOUT_INPUT):
+            return self.stream.removesuffix(WITHOUT_INPUT) in inputs and failures >= self.upto
+        return inputs.get(self.stream, NOWHERE) >= self.upto
+
+
+class Loan(msgspec.Struct):
+    """Letters in a replay at a stage whose effects no checkpoint at the directory would undo. The
+    record is named after the stage's `stream`."""
+
+    spool: str
+    part: str
+    numbers: list[int]
 
 
 class Ledger:
     """A view of a channel's records for one input. The hidden parts of a filter on several
     brokers share its letters, and each `part` has spans of its own."""
 
-    def __init__(self, records: Shelf, channel: str, part: str = "") -> None:
+    def __init__(
+        self, records: Shelf, channel: str, part: str = "", write: WriteBlock | None = None
+    ) -> None:
         self._part = part
         self._records = records
         self._channel = channel
         stored = records.of(TALLY, channel).get("")
-        self.tally = Tally() if stored is None else decoding.decode(stored, type=Tally)
+        self.tally = Tally() if stored is None else decode(stored, type=Tally)
+        self.store = LetterStore(records, channel, self.tally, write)
 
     # --- reading ------------------------------------------------------------------------------
 
-    def page(self, after: int | None, away: Collection[str] = ()) -> Page:
-        """The counts, and the first letters after a number. `away`: see `doubted`."""
-        tally, kept = self.tally, self._of(LETTER)
-        letters = () if after is None else a_page(self.letters(after))
-        numbers = map(str, range(tally.last, tally.first - 1, -1))
-        newest = next((_letter(kept[name]).error for name in numbers if name in kept), "")
+    def page(
+        self, after: int | None, blocks: Mapping[str, bytes], running: Collection[int] = ()
+    ) -> Page:
+        """The counts, and the first letters after a number. See `LetterStore.letters` for `blocks`,
+        and `doubted` for `running`."""
+        tally = self.tally
+        letters = () if after is None else a_page(self.store.letters(after, blocks))
+        doubted = self.doubted(running) if letters else ()
         return Page(
-            *(tally.failed, len(kept), self._dropped, tally.replayed, tally.discarded),
-            *(tally.last, newest, letters, self.types(letters)),
-            doubted=tuple(sorted(self.doubted(away) & {each.number for each in letters})),
+            *(tally.failed, len(self.store), self._dropped, tally.replayed, tally.discarded),
+            *(tally.last, self.store.newest_error(), letters, self.types(letters)),
+            doubted=tuple(letter.number for letter in letters if letter.number in doubted),
         )
-
-    def letters(self, after: int) -> Iterator[Letter]:
-        """Those after a number, oldest first."""
-        kept = self._of(LETTER)
-        names = map(str, range(max(after + 1, self.tally.first), self.tally.last + 1))
-        return (_letter(kept[name]) for name in names if name in kept)
 
     def types(self, letters: Iterable[Letter]) -> Types:
         names, known = {each.type: None for each in letters if each.type}, self._of(TYPE)
-        return {name: decoding.decode(known[name], type=TypeDescription) for name in names}
+        return {name: decode(known[name], type=TypeDescription) for name in names}
 
-    def doubted(self, away: Collection[str] = ()) -> set[int]:
-        """The letters whose events may still be sent again, or have succeeded the second time.
-        The devices that are `away` will continue from their last checkpoints."""
-        spans = self._all_spans().values() if self.tally.doubts or away else ()
-        unsure = (span for span in spans if span.doubted or supplier_in(span.stream) in away)
-        return {each[3] for span in unsure if not span.settled for each in span.letters}
+    def doubted(self, running: Collection[int] = ()) -> set[int]:
+        """The letters that may have had their effect. `running` are the streams of the stages."""
+        spans = [e for e in self._all_spans().values() if e.doubted and not e.settled]
+        loans = [loan for name, loan in self._loans().items() if int(name) not in running]
+        return set[int]().union(*(e.numbers for e in spans), *(e.numbers for e in loans))
+
+    def undecided(self, away: Collection[str]) -> set[int]:
+        """The letters that a sink or a device that is `away` has yet to commit or roll back."""
+        spans = (span for span in self._all_spans().values() if not span.doubted)
+        waiting = (span for span in spans if span.suspended or supplier_in(span.stream) in away)
+        return {number for span in waiting for number in span.numbers}
 
     def unsettled(self, suppliers: Collection[str]) -> tuple[str, ...]:
-        """The streams of these suppliers that have failures which no known checkpoint covers."""
-        streams = {span.stream for span in self._spans().values() if not span.passed}
+        """The streams of these suppliers that have failures which are not committed."""
+        streams = {span.stream for span in self._spans(doubted=False).values()}
         return tuple(sorted(each for each in streams if supplier_in(each) in suppliers))
 
-    # --- failures -----------------------------------------------------------------------------
+    # --- failures and checkpoints -------------------------------------------------------------
 
     def post(self, failures: Iterable[Failed], types: Types) -> None:
-        tally, doubted = self.tally, self._doubted()
+        tally = self.tally
         for name, each in types.items():
             if name not in self._of(TYPE):
                 self._put(TYPE, name, each)
+        doubted = self._spans(doubted=True) if tally.doubts else {}
         for failed in failures:
-            repeated, numbers = self._repeated(failed, doubted)
-            tally.failed += failed.count - repeated
-            noted = []
-            for letter in failed.letters:
-                key = letter.filter, letter.supplier, letter.seq
-                noted.append((*key, numbers[key].pop(0) if numbers.get(key) else self._add(letter)))
+            span = Span(failed.stream, failed.after, failed.upto, failed.count, [], part=self._part)
+            span.overtaken = failed.overtaken
+            tally.failed += failed.count
+            fresh = enumerate(self._match(failed, span, doubted), tally.last + 1)
+            new = [self._numbered(letter, number) for number, letter in fresh]
+            tally.last += len(new)
+            if self.store.add(new):
+                span.stored = new[0].number, tally.last + 1
+            else:
+                span.letters += map(_entry, new)
             if failed.stream:
                 tally.spans += 1
-                span = Span(failed.stream, failed.after, failed.upto, failed.count, noted)
-                span.part = self._part
                 self._put(SPAN, str(tally.spans), span)
                 self._delete(SPAN, str(tally.spans - MOST_SPANS))
-                self._delete(SETTLED, str(tally.spans - MOST_SPANS))
         self._save()
 
-    def doubt(self, streams: Collection[str] | None = None) -> None:
-        """The filter is recovered from its last checkpoint; or only for some `streams` of devices.
-        A spool may not send these events again, so their letters are never withdrawn."""
-        is_all = streams is None
-        spans = {n: e for n, e in self._spans().items() if streams is None or e.stream in streams}
-        if spans:
-            for name, span in spans.items():
-                self._put(SPAN, name, replace(span, doubted=True, passed=span.passed or not is_all))
-            self.tally.doubts = True
+    def commit(self, is_covered: Callable[[Span], bool]) -> None:
+        """The events of these spans will not come again."""
+        spans = self._spans()
+        for name, span in spans.items():
+            if not is_covered(span):
+                continue
+            if span.held:
+                self.tally.failed += len(span.held)
+                self.store.add(span.held)
+                back = list(map(_entry, span.held))
+                self._put(SPAN, name, replace(span, letters=back, withdrawn=[], held=[]))
+            elif span.settled or not (span.doubted and self.store.among(span.numbers)):
+                self._delete(SPAN, name)
+        if spans and self.tally.doubts:
+            self.tally.doubts = any(span.doubted for span in self._all_spans().values())
             self._save()
+
+    def roll_back(
+        self,
+        comes_again: Callable[[Span], bool],
+        holds: Callable[[Span, Letter], bool] | None = None,
+    ) -> None:
+        """Withdraw the letters of these spans. For those that it `holds`, the result of an event
+        that does not fail again may never reach the consumers."""
+        tally = self.tally
+        if not (spans := {n: e for n, e in self._spans(doubted=False).items() if comes_again(e)}):
+            return
+        room = 2 * MOST_BYTES - sum(map(len, self._of(SPAN).values()))
+        for name, span in spans.items():
+            kept = self.store.among(span.numbers)
+            if holds is not None and room > 0:
+                span.held = [e for e in self.store.in_memory(sorted(kept)) if holds(span, e)]
+            self.store.remove(kept)
+            span.withdrawn = [entry for entry in span.letters if entry[3] in kept]
+            span.letters = [entry for entry in span.letters if entry[3] not in kept]  # discarded
+            tally.failed -= span.count - len(span.letters)
+            self._put(SPAN, name, replace(span, count=0, stored=(0, 0), doubted=True))
+        tally.discarded = min(tally.discarded, tally.failed - tally.replayed - len(self.store))
+        tally.discarded, tally.doubts = max(0, tally.discarded), True
+        self._save()
+
+    def suspend(self) -> None:
+        """A sink is recovered. Its other system may have committed more than its checkpoint."""
+        for name, span in self._spans(doubted=False).items():
+            self._put(SPAN, name, replace(span, suspended=True))
+
+    # --- filters at devices -------------------------------------------------------------------
+
+    def settle(self, inputs: Offsets) -> None:
+        """A device is done with these inputs, although its spool may still have them."""
+        for stream, at in inputs.items():
+            self._put(DONE, f"{self._part} {stream}", at)
+
+    def settled(self, suppliers: Iterable[str]) -> Offsets:
+        found = ((name, self._of(DONE).get(f"{self._part} {name}")) for name in suppliers)
+        return {name: decode(at, type=Offset) for name, at in found if at is not None}
 
     def expect_again(self, suppliers: Collection[str]) -> None:
         """The filter has left the checkpoints of these devices behind."""
+        self.roll_back(lambda span: supplier_in(span.stream) in suppliers, lambda *_: True)
         for name in sorted(self._of(SETTLED)):
-            span = decoding.decode(self._of(SETTLED)[name], type=Span)
+            span = decode(self._of(SETTLED)[name], type=Span)
             if span.part == self._part and supplier_in(span.stream) in suppliers:
                 self._delete(SETTLED, name)
-                self._put(SPAN, name, replace(span, doubted=True, passed=True, settled=True))
+                self._put(SPAN, name, replace(span, doubted=True, settled=True))
                 self.tally.doubts = True
-        if self.tally.doubts:
-            self._save()
-
-    def forget_spans(self) -> None:
-        """No failure so far will be repeated."""
-        for name, span in self._spans().items():
-            if not span.passed:
-                self._delete(SPAN, name)
-
-    def cover(self, inputs: Offsets, exactly: bool, settles: bool = False) -> None:
-        """A checkpoint covers these inputs. An event that recovery has repeated, and that has not
-        failed again, has had its effect. That is certain only if the filter's output is saved
-        before it leaves, `exactly`; otherwise its letter stays in doubt. With `settles`, the
-        checkpoint is in a spool, and the filter may leave it behind."""
-        tally = self.tally
-        others = self._all_spans().values() if tally.doubts else ()
-        doubts = any(each.doubted and each.part != self._part for each in others)
-        for name, span in self._spans().items():
-            at = inputs.get(span.stream, NOWHERE)
-            repeated = span.doubted and at >= span.upto and (span.passed or at[0] == span.upto[0])
-            repeated &= not span.settled
-            withdraws = repeated and exactly and not span.passed
-            numbers = [each[3] for each in span.letters]
-            if at < span.upto:
-                doubts |= span.doubted
-            elif repeated and not withdraws and any(str(n) in self._of(LETTER) for n in numbers):
-                if not span.passed:
-                    self._put(SPAN, name, replace(span, passed=True))
-                doubts = True
-            else:
-                self._delete(SPAN, name)
-                if withdraws:
-                    tally.failed -= span.count
-                    self._remove(numbers)
-                elif settles and span.count:
-                    self._put(SETTLED, name, span)
-        if settles:
-            self._trim_settled()
-        if tally.doubts:
-            tally.doubts = doubts
-            self._save()
+                self._save()
 
     # --- what users do ------------------------------------------------------------------------
 
+    def lend(self, stream: int, spool: str, numbers: Iterable[int]) -> None:
+        loan = self._loans().get(str(stream), Loan(spool, self._part, []))
+        self._put(LOAN, str(stream), replace(loan, numbers=sorted({*loan.numbers, *numbers})))
+
+    def lent(self, spool: str) -> list[int]:
+        """The letters in replays at a device."""
+        own = (e for e in self._loans().values() if (e.spool, e.part) == (spool, self._part))
+        return [number for loan in own for number in loan.numbers]
+
+    def end_loans(self, numbers: Iterable[int] | None) -> None:
+        """The outcome of these letters, or of all, is known."""
+        known = set(numbers or ())
+        for name, loan in self._loans().items():
+            if numbers is not None and (left := [n for n in loan.numbers if n not in known]):
+                self._put(LOAN, name, replace(loan, numbers=left))
+            else:
+                self._delete(LOAN, name)
+
     def replayed(self, outcome: Replayed) -> None:
-        self.tally.replayed += self._remove(outcome.succeeded)
-        for again in outcome.failed:
-            if (stored := self._of(LETTER).get(str(again.number))) is not None:
-                self._remove([again.number])
-                self._keep(replace(_letter(stored), error=again.error, traceback=again.traceback))
+        self.tally.replayed += self.store.remove(outcome.succeeded)
+        self.store.update(outcome.failed)
+        self.end_loans([*outcome.succeeded, *(letter.number for letter in outcome.failed)])
         self._save()
 
-    def discard(self, numbers: Iterable[int] | None) -> int:
+    def discard(self, numbers: Collection[int] | None) -> int:
         """Remove letters, or all with the count of the dropped. Returns how many these were."""
-        if numbers is None:
-            count = self._dropped + self._remove(sorted(map(int, self._of(LETTER))))
-        else:
-            count = self._remove(numbers)
+        count = (self._dropped if numbers is None else 0) + self.store.remove(numbers)
+        self.end_loans(numbers)
         if count:
             self.tally.discarded += count
             self._save()
@@ -246,136 +277,69 @@ class Ledger:
     @property
     def _dropped(self) -> int:
         tally = self.tally
-        return max(0, tally.failed - tally.replayed - tally.discarded - len(self._of(LETTER)))
+        return max(0, tally.failed - tally.replayed - tally.discarded - len(self.store))
 
-    def _repeated(
-        self, failed: Failed, doubted: dict[str, Span]
-    ) -> tuple[int, dict[tuple[str, str, int], list[int]]]:
-        """How many of these failures are repetitions, and the numbers that their letters have."""
-        count = 0
-        numbers: dict[tuple[str, str, int], list[int]] = {}
-        unmatched = Counter((each.filter, each.supplier, each.seq) for each in failed.letters)
+    def _match(self, failed: Failed, new: Span, doubted: dict[str, Span]) -> Iterable[Letter]:
+        """Add the letters that had a number before to their `new` span. Returns the others."""
+        if not doubted:
+            return failed.letters
+        others = dict(enumerate(failed.letters))
+        places: dict[tuple[str, str, int], list[int]] = {}
+        for place, letter in reversed(others.items()):
+            places.setdefault(_entry(letter)[:3], []).append(place)
         for name, span in doubted.items():
-            same = (span.stream, span.upto[0]) == (failed.stream, failed.upto[0])
-            if not (same and span.after < failed.upto and failed.after < span.upto):
-                continue
-            taken = min(span.count, failed.count - count)
-            span.count, count = span.count - taken, count + taken
-            letters, span.letters = span.letters, []
-            for each in letters:
-                if unmatched[each[:3]]:
-                    unmatched[each[:3]] -= 1
-                    numbers.setdefault(each[:3], []).append(each[3])
-                elif span.count or len(failed.letters) == failed.count:  # else it may be unsent
-                    span.letters.append(each)
-            self._put(SPAN, name, span)
-        changed: dict[str, Span] = {}
-        for name, span, each in self._shifted(failed, doubted):
-            if unmatched[each[:3]]:
-                unmatched[each[:3]] -= 1
-                numbers.setdefault(each[:3], []).append(each[3])
-                if span.count and count < failed.count:
-                    span.count, count = span.count - 1, count + 1
-                span.letters.remove(each)
-                changed[name] = span
-        for name, span in changed.items():
-            self._put(SPAN, name, span)
-        return count, numbers
+            is_same_name = span.stream == failed.stream and not span.stream.endswith(WITHOUT_INPUT)
+            if is_same_name and span.upto[0] != failed.upto[0]:
+                continue  # a supplier's next stream has the same sequence numbers
+            matched = set()
+            for index, entry in enumerate((*span.letters, *span.withdrawn)):
+                if places.get(entry[:3]):
+                    letter = others.pop(places[entry[:3]].pop())
+                    matched.add(entry[3])
+                    new.letters.append(entry)
+                    if index < len(span.letters):
+                        self.tally.failed -= 1
+                    else:
+                        self.store.add([self._numbered(letter, entry[3])])
+            if matched:
+                span.letters = [entry for entry in span.letters if entry[3] not in matched]
+                span.withdrawn = [entry for entry in span.withdrawn if entry[3] not in matched]
+                span.held = [letter for letter in span.held if letter.number not in matched]
+                self._put(SPAN, name, span)
+        return others.values()
 
-    def _shifted(
-        self, failed: Failed, doubted: dict[str, Span]
-    ) -> Iterator[tuple[str, Span, tuple[str, str, int, int]]]:
-        """The letters in doubt whose events have failed at another place of a merged stream.
-        Places shift if recovery lacks some events, or has others, such as replayed letters.
-        The events are compared too, since a supplier's next stream has the same numbers."""
-        if failed.stream != MERGED or not doubted:
-            return
-        events = {(e.filter, e.supplier, e.seq, e.event) for e in failed.letters if e.event}
-        keys, kept = {each[:3] for each in events}, self._of(LETTER)
-        for name, span in doubted.items():
-            for each in [e for e in span.letters if e[:3] in keys and str(e[3]) in kept]:
-                if (*each[:3], _letter(kept[str(each[3])]).event) in events:
-                    yield name, span, each
-
-    def _trim_settled(self) -> None:
-        """Remember only as many letters as can be kept."""
-        oldest = self.tally.last - MOST_LETTERS
-        for name in sorted(self._of(SETTLED), key=int) if oldest > 0 else ():
-            span = decoding.decode(self._of(SETTLED)[name], type=Span)
-            if any(each[3] > oldest for each in span.letters):
-                break
-            self._delete(SETTLED, name)
-
-    def _spans(self) -> dict[str, Span]:
-        return {name: span for name, span in self._all_spans().items() if span.part == self._part}
-
-    def _all_spans(self) -> dict[str, Span]:
-        """In the order of their ends."""
-        spans = [(n, decoding.decode(v, type=Span)) for n, v in self._of(SPAN).items()]
-        return dict(sorted(spans, key=lambda each: (each[1].upto, int(each[0]))))
-
-    def _doubted(self) -> dict[str, Span]:
-        spans = self._spans() if self.tally.doubts else {}
-        return {name: span for name, span in spans.items() if span.doubted}
-
-    def _add(self, letter: Letter) -> int:
-        self.tally.last += 1
+    def _numbered(self, letter: Letter, number: int) -> Letter:
         if letter.type not in self._of(TYPE):
             letter = replace(letter, type="", event=b"")
-        self._keep(replace(letter, number=self.tally.last, part=self._part))
-        return self.tally.last
+        return replace(letter, number=number, part=self._part)
 
-    def _keep(self, letter: Letter) -> None:
-        self.tally.nbytes += self._put(LETTER, str(letter.number), letter)
+    def _spans(self, doubted: bool | None = None) -> dict[str, Span]:
+        spans = self._all_spans().items()
+        return {n: e for n, e in spans if e.part == self._part and doubted in (None, e.doubted)}
 
-    def _remove(self, numbers: Iterable[int]) -> int:
-        count = 0
-        for name in map(str, numbers):
-            if (stored := self._of(LETTER).get(name)) is not None:
-                self.tally.nbytes, count = self.tally.nbytes - len(stored), count + 1
-                self._delete(LETTER, name)
-        return count
+    def _all_spans(self) -> dict[str, Span]:
+        stored = self._of(SPAN)
+        return {name: decode(stored[name], type=Span) for name in sorted(stored, key=int)}
+
+    def _loans(self) -> dict[str, Loan]:
+        return {name: decode(value, type=Loan) for name, value in sorted(self._of(LOAN).items())}
 
     def _save(self) -> None:
-        """Drop the oldest letters that are beyond the bounds, and write the tally."""
-        tally = self.tally
-        while tally.first <= tally.last:
-            kept = self._of(LETTER)
-            if (
-                str(tally.first) in kept
-                and len(kept) <= MOST_LETTERS
-                and tally.nbytes <= MOST_BYTES
-            ):
-                break
-            self._remove([tally.first])
-            tally.first += 1
-        for name in () if self._of(LETTER) else sorted(self._of(TYPE)):
+        self.store.trim()
+        for name in () if len(self.store) or self.tally.doubts else sorted(self._of(TYPE)):
             self._delete(TYPE, name)
-        self._put(TALLY, "", tally)
+        self._put(TALLY, "", self.tally)
 
     def _of(self, kind: str) -> Mapping[str, bytes]:
         return self._records.of(kind, self._channel)
 
-    def _put(self, kind: str, name: str, value: msgspec.Struct) -> int:
-        self._records.put(kind, self._channel, name, data := encoded(value))
-        return len(data)
+    def _put(self, kind: str, name: str, value: msgspec.Struct | Offset) -> None:
+        self._records.put(kind, self._channel, name, encoded(value))
 
     def _delete(self, kind: str, name: str) -> None:
         if name in self._of(kind):
             self._records.delete(kind, self._channel, name)
 
 
-def a_page(letters: Iterable[Letter]) -> tuple[Letter, ...]:
-    """The first letters, as many as go into one message."""
-    page: list[Letter] = []
-    nbytes = 0
-    for letter in letters:
-        page.append(letter)
-        nbytes += letter.nbytes
-        if len(page) >= PAGE_LETTERS or nbytes >= PAGE_BYTES:
-            break
-    return tuple(page)
-
-
-def _letter(stored: bytes) -> Letter:
-    return decoding.decode(stored, type=Letter)
+def _entry(letter: Letter) -> Entry:
+    return letter.filter, letter.supplier, letter.seq, letter.number

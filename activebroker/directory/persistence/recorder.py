@@ -41,6 +41,7 @@ from activebroker.directory.persistence.records import Records
 from activebroker.filters import Envelope
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.copies import BLOCK, CODE
+from activebroker.protocol.letters import BLOCK_PREFIX
 from activebroker.protocol.specs import Checkpoint, Cut
 from derivation.protocol import InBlocks
 
@@ -147,7 +148,8 @@ class Recorder:
         }
         records.replace(STATE, name, small)
         records.replace(LARGE_STATE, name, large)
-        records.replace(BLOCK, name, dict.fromkeys(blocks_of(now.state), b""))
+        letters = [each for each in records.of(BLOCK, name) if each.startswith(BLOCK_PREFIX)]
+        records.replace(BLOCK, name, dict.fromkeys((*blocks_of(now.state), *letters), b""))
 
     def gaps(self, channel: Channel) -> None:
         if channel.gaps and channel in self._known:

@@ -311,6 +311,7 @@ class Moves:
         got = yield from device_filters.received(context, channel.wanting if away else ())
         have = {inlet: of_suppliers(offsets, away) for inlet, offsets in got.items()}
         planned = plan_move(self._graph, self._me, channel, nodes, engine, body, spools, have)
+        device_filters.leaving(context, channel, away, planned.stages)
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
         if channel.root.devices:

@@ -2,37 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import takewhile
+from collections.abc import Iterable, Sequence
+from functools import partial, reduce
 
-from activebroker.core.errors import Cause, ReplayFailed
-from activebroker.core.streams import MERGED
-from activebroker.directory.engine import failure_reports
-from activebroker.directory.engine.changes import Attempt, Calls, Change
+from activebroker.core.errors import Cause, DataUnavailable, ReplayFailed
+from activebroker.core.streams import supplier_in
+from activebroker.directory.engine import failure_reports, gaps
+from activebroker.directory.engine.changes import Ask, Attempt, AwaitStored, Calls, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.device_filters import absent, can_leave
 from activebroker.directory.engine.ledgers import ledger_of
 from activebroker.directory.engine.wiring import Wiring
-from activebroker.directory.model.channels import Channel, Derived, Junction, inputs_of
-from activebroker.directory.model.dead_letter_ledger import SPAN, Ledger, Remains, a_page
+from activebroker.directory.model.channels import Channel, Derived, Junction
+from activebroker.directory.model.dead_letter_ledger import SPAN, Ledger, Remains, Span
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
-from activebroker.directory.model.roles import Keeper, Log
+from activebroker.directory.model.roles import Keeper, Log, Sink
+from activebroker.directory.model.spools import devices_at, is_at_suppliers
 from activebroker.events import projection_of
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.letters import (
+    BUSY,
+    Covered,
     DiscardLetters,
     FeedLetters,
     Letter,
     LettersPosted,
+    Page,
     ReadLetters,
     Replayed,
     ReplayLetters,
     Round,
     Run,
 )
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, later
+from activebroker.protocol.watermarks import ReportBehind
 from predicate_extract.algebra.projection import Projection, covers
+
+REPORT_EVERY = 60.0  # seconds, while the letters of a supplier are dropped
 
 
 def posted(context: Context, body: LettersPosted) -> None:
@@ -50,30 +58,69 @@ def posted(context: Context, body: LettersPosted) -> None:
             channel.last_error = letters[-1].error
     if body.replayed is not None:
         ledger.replayed(body.replayed)
-    if body.covered:
-        ledger.cover(body.covered, exactly=False, settles=can_leave(channel))
-    if body.resumed:
-        ledger.doubt(body.resumed)
+    if body.covered is not None:
+        _covered(context, channel, ledger, body.stage, body.covered)
+    if context.records.durable and not channel.closed:
+        _report(context, channel.whole, [*body.dropped.items(), *ledger.store.dropped])
+
+
+def _covered(
+    context: Context, channel: Derived, ledger: Ledger, stage: int, covered: Covered
+) -> None:
+    def is_covered(span: Span) -> bool:
+        return span.is_covered(covered.inputs, covered.failures)
+
+    if not covered.resumed:
+        ledger.commit(is_covered)
+        if can_leave(channel):
+            ledger.settle({n: at for n, at in covered.inputs.items() if n in channel.root.devices})
+    elif isinstance(channel, Sink):
+        ledger.commit(lambda span: span.suspended and is_covered(span))
+        ledger.roll_back(lambda span: span.suspended)
+    elif (own := channel.stages.get(stage)) and (member := context.members.get(own.node)):
+        here = devices_at(channel.root, [member])
+        ledger.roll_back(lambda span: supplier_in(span.stream) in here and not is_covered(span))
+        ledger.end_loans(ledger.lent(member.spool))
+
+
+def _report(context: Context, channel: Derived, dropped: list[tuple[str, int]]) -> None:
+    """Report failed events that no replay can bring back."""
+    cause, since = Cause.LETTERS_DROPPED, context.time - REPORT_EVERY
+    for supplier, seq in dict(sorted(dropped, reverse=True)).items():
+        recent = (gap for gap in channel.gaps if gap.cause == cause and gap.time > since)
+        if not any(gap.covers(supplier, max(0, seq)) for gap in recent):
+            gaps.report(context, channel, cause, supplier, max(0, seq))
 
 
 def checkpointed(context: Context, channel: Derived, replayed: Replayed | None) -> None:
     """A filter has a new checkpoint, which has the effects of what was `replayed`."""
     if replayed is not None or context.records.of(SPAN, channel.whole.name):
-        ledger = ledger_of(context, channel)
-        released = 0 if channel.checkpoint is None else channel.checkpoint.released
-        ledger.cover(inputs_of(channel) | {MERGED: (0, released)}, exactly=channel.envelope.commits)
+        ledger, last = ledger_of(context, channel), channel.checkpoint or Checkpoint({}, {}, {})
+        ledger.commit(lambda span: span.is_covered(last.inputs, last.failures))
         if replayed is not None:
             ledger.replayed(replayed)
 
 
 def recovered(context: Context, channel: Derived) -> None:
-    """A filter is about to continue from its last checkpoint."""
-    ledger_of(context, channel).doubt()
+    """A filter continues from its last checkpoint, and has had no event yet."""
+    checkpointed(context, channel, None)
+    ledger, last = ledger_of(context, channel), channel.checkpoint or Checkpoint({}, {}, {})
+
+    def is_overtaken(span: Span, letter: Letter) -> bool:
+        """Whether consumers have later output, so that new output would pass for a duplicate."""
+        stream = span.stream
+        at = (span.upto[0], letter.seq) if channel.sequenced else last.outputs.get(stream, NOWHERE)
+        return span.overtaken and channel.recovery.delivered.get(stream, NOWHERE) > at
+
+    if isinstance(channel, Sink):
+        ledger.suspend()
+    else:
+        ledger.roll_back(lambda span: True, is_overtaken)
 
 
 def begun_anew(context: Context, channel: Derived) -> None:
     """A filter that was stopped is not given its last events again: only a replay does that."""
-    ledger_of(context, channel).forget_spans()
+    ledger_of(context, channel).commit(lambda span: True)
 
 
 def closed(context: Context, channel: Channel) -> None:
@@ -81,10 +128,29 @@ def closed(context: Context, channel: Channel) -> None:
     channel.remains = channel.remains or Remains(context.records, channel.name)
 
 
-def read(context: Context, body: ReadLetters, done: Done) -> None:
-    channel = context.graph.channels.get(body.channel)
-    away = () if channel is None or body.after is None else _away(context, channel)
-    done(None if channel is None else ledger_of(context, channel).page(body.after, away), None)
+def read(
+    context: Context,
+    body: ReadLetters,
+    done: Done,
+    asked: Sequence[str] = (),
+    blocks: dict[str, bytes] | None = None,
+    _: object = None,
+) -> None:
+    """Answer with a page. Letters on disk take a second call, with the `blocks` that were found."""
+    if (channel := context.graph.channels.get(body.channel)) is None:
+        return done(None, None)
+    ledger, blocks = ledger_of(context, channel), blocks or {}
+    needed = () if body.after is None else ledger.store.blocks_after(body.after)
+    if not (lacking := [name for name in needed if name not in blocks]):
+        return done(ledger.page(body.after, blocks, _running(channel)), None)
+    if lacking == asked:
+        text = (
+            f"Dead letters of channel {channel.name!r} cannot be read from the disk. Restart the "
+            "fabric, which loads them from its data directory."
+        )
+        return done(None, DataUnavailable(text, channel=channel.name))
+    again = partial(read, context, body, done, lacking, blocks)
+    return context.outside.read_blocks(lacking, again, blocks)
 
 
 def discard(context: Context, body: DiscardLetters) -> Change[int]:
@@ -114,26 +180,21 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
             "its filter has not had its earlier events in time (is a consumer slow?). Try again",
             Cause.TIMEOUT,
         )
-    ledger = Ledger(context.records, channel.name)
-    upto = ledger.tally.last if body.upto is None else body.upto
-    away = _away(context, channel)
-    named, doubted = set(body.numbers or ()), ledger.doubted(away)
-    has_state = channel.envelope.stateful or channel.envelope.lineage.carries
-
-    def is_due(letter: Letter) -> bool:
-        if body.numbers is not None:
-            return letter.number in named
-        # Another device lacks the state that is in the spool. Without any, the error below tells.
-        waits = has_state and letter.supplier in away and bool(channel.stages)
-        return letter.number not in doubted and not waits
-
-    letters = a_page(
-        each
-        for each in takewhile(lambda each: each.number <= upto, ledger.letters(body.after))
-        if each.type and is_due(each)
-    )
-    if not letters:
+    behind = yield from _behind(context, channel)
+    named = set(body.numbers or ())
+    upto = ledger_of(context, channel).tally.last if body.upto is None else body.upto
+    first = min((number for number in named if number > body.after), default=upto + 1)
+    after = body.after if body.numbers is None else first - 1
+    if ledger_of(context, channel).store.blocks_after(after):
+        (page,) = yield from Ask[Page | None]([(context.me, ReadLetters(channel.name, after))])
+    else:
+        page = ledger_of(context, channel).page(after, {})
+    if page is None or not (listed := [each for each in page.letters if each.number <= upto]):
         return Round(0, upto, upto)
+    letters, awaited = _due(context, channel, body, listed, behind)
+    if awaited and body.waits:
+        return Round(0, body.after, upto, awaited=awaited)
+    ledger = ledger_of(context, channel)
     sent = {name: projection_of(each) for name, each in ledger.types(letters).items()}
     fitting = [each for each in letters if _suffices(sent[each.type], channel, each.supplier)]
     parts = {each.name: each for each in channel.inner}
@@ -146,13 +207,23 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
             "filter to a broker",
             Cause.NO_SUPPLIER,
         )
-    calls: Calls = [
-        (stage.node, FeedLetters(stage.id, _runs(graph, part, its), ledger.types(its)))
-        for part, own in by_part.items()
-        for stage, its in _by_stage(part, own)
-    ]
+    calls: Calls = []
+    lent: dict[int, list[int]] = {}  # by call
+    for part, own in by_part.items():
+        for stage, its in _by_stage(part, own):
+            member = context.members.get(stage.node)
+            if member is not None and (isinstance(part, Sink) or not part.recovers):
+                lent[len(calls)] = [letter.number for letter in its]
+                ledger_of(context, part).lend(stage.stream, member.spool, lent[len(calls)])
+            order = FeedLetters(stage.id, _runs(graph, part, its), ledger.types(its))
+            calls.append((stage.node, order))
+    if lent:
+        yield AwaitStored()
     answers = yield from Attempt[int | str](calls, max(0.0, until - context.now))
     replayed = 0
+    for index, numbers in lent.items():
+        if answers[index] not in (None, BUSY):
+            ledger_of(context, channel).end_loans(numbers)
     for (node, _), answer in zip(calls, answers, strict=True):
         if answer is None and node not in context.members:
             raise failure(f"{node!r} was lost. Try again", Cause.PROCESS_LOST)
@@ -164,7 +235,54 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
         if isinstance(answer, str):
             raise failure(answer, Cause.REFUSED)
         replayed += answer
-    return Round(replayed, letters[-1].number, upto, len(letters) - len(fitting))
+    return Round(replayed, listed[-1].number, upto, len(letters) - len(fitting), awaited)
+
+
+def _due(
+    context: Context, channel: Derived, body: ReplayLetters, listed: list[Letter], behind: set[str]
+) -> tuple[list[Letter], tuple[str, ...]]:
+    """The letters to replay now, and the suppliers for whose events others have to wait."""
+    ledger, away, root = ledger_of(context, channel), _away(context, channel), channel.root
+    chosen = ledger.store.among(letter.number for letter in listed if letter.type)
+    is_beside = any(map(is_at_suppliers, (channel, *channel.inner)))
+    forgotten = {e for e in root.retired if is_beside and root.outlet(e) is None} - {*root.complete}
+    undecided = ledger.undecided(away | forgotten)
+    if body.numbers is None:
+        chosen -= ledger.doubted(_running(channel))
+        # Another device lacks the state that is in the spool. Without any, the caller raises.
+        is_tied = _has_state(channel) and bool(channel.stages)
+        absent = {letter.number for letter in listed if letter.supplier in away}
+        chosen -= absent if is_tied else absent & undecided
+    else:
+        chosen &= {*body.numbers}
+        behind = behind if body.waits else set()  # the supplier may be gone for good
+    letters = [letter for letter in listed if letter.number in chosen]
+    # Joins and key groups put a prefix before the names of streams.
+    late = {own for own in {e.supplier for e in letters} if any(e.endswith(own) for e in behind)}
+    waiting = {e.number: e.supplier for e in letters if e.number in undecided or e.supplier in late}
+    return [e for e in letters if e.number not in waiting], tuple(sorted({*waiting.values()}))
+
+
+def _behind(context: Context, channel: Derived) -> Change[set[str]]:
+    """The streams that a recovered filter with state, here or below, has yet to get again."""
+    calls: Calls = [
+        (stage.node, ReportBehind(stage.id, began, False, repeats=True))
+        for step in (*channel.inner, channel, *context.graph.below(channel))
+        if step.recovery.fenced and _has_state(step)
+        for began in [reduce(later, step.subscribers.values(), Offsets())]
+        for stage in step.stages.values()
+    ]
+    answers = yield from Attempt[tuple[str, ...]](calls)
+    return {name for names in answers for name in names or ()}
+
+
+def _has_state(channel: Derived) -> bool:
+    return bool(channel.envelope.stateful or channel.envelope.lineage.carries)
+
+
+def _running(channel: Channel) -> set[int]:
+    steps = (channel, *channel.inner) if isinstance(channel, Derived) else ()
+    return {stage.stream for step in steps for stage in step.stages.values()}
 
 
 def _suffices(sent: Projection, channel: Derived, supplier: str) -> bool:

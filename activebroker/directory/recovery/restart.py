@@ -168,7 +168,6 @@ class Restart:
         if isinstance(made, Derived):
             made.recovery.fenced = max((made.recovery.fenced, *outlets))
             made.recovery.repeats = made.merges
-            dead_letters.recovered(self._context, made)
             if made.shared is not None:
                 made.shared.remove(outlets)
         inlets = made.wanting
@@ -189,6 +188,7 @@ class Restart:
         for stage_id in outlets:
             self._graph.displace(made, stage_id)
         if isinstance(made, Derived):
+            dead_letters.recovered(self._context, made)
             self._relocate(made, stage.node)
         else:
             _relocate_relay(made, stage.node, inlets, received)

@@ -50,6 +50,7 @@ from activebroker.filters.shipping.lineage import Version
 from activebroker.filters.shipping.next_version import placed
 from activebroker.filters.shipping.system_envelopes import pack_sequencer
 from activebroker.node.program import LOOK_UP, Program
+from activebroker.protocol.letters import MOST_LETTERS
 from activebroker.protocol.members import Invited
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import (
@@ -442,7 +443,7 @@ class Membership:
         """Let `channel.errors` have its last state, for use after the end."""
         for letters in list(self._failures.values()):
             if time_left(LAST_DEAD_LETTERS_TIMEOUT):
-                letters.read()
+                letters._read(0, MOST_LETTERS)
 
     # --- another node (see `reconnect`) -------------------------------------------------------
 

@@ -90,6 +90,8 @@ class RunResult:
     standing: Standing | None = field(default=None, kw_only=True)  # of an aligned filter
     cuts: list[bytes] = field(default_factory=list, kw_only=True)  # of a partitioner's batches
     uptake: Uptake | None = field(default=None, kw_only=True)  # None: all items are done
+    # Of a sink's first run: the offsets up to which its earlier places have committed.
+    written: dict[str, tuple[int, int]] | None = field(default=None, kw_only=True)
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
     update: Update | None = None  # of shared objects

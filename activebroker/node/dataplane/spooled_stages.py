@@ -5,7 +5,7 @@ or the code upgraded. So these filters commit their output (see `stage/output_co
 their predicate is all they do. A checkpoint goes three steps, of which most need only the second:
 
 1. The directory stores the dead letters that were posted before it.
-2. The driver writes it into the spool. The directory hears that those failures will not recur.
+2. The driver writes it into the spool. Its letters are committed when its input is acknowledged.
 3. During a move, the directory stores it, too.
 """
 
@@ -27,10 +27,10 @@ from activebroker.node.dataplane.state_transfer import BlockHolds
 from activebroker.node.effects import ChangeFilter, SetTimer, SnapshotStage, UseSpool
 from activebroker.node.inputs import SpoolUsed, StageChanged, StateFailed, StateSnapshotted
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.letters import LettersPosted
+from activebroker.protocol.letters import Covered, LettersPosted, Replayed
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.orders import PruneSpool
-from activebroker.protocol.specs import Checkpoint, merged
+from activebroker.protocol.specs import Checkpoint, Offsets, later, merged
 from activebroker.protocol.stage_spec import Savepoint, StageSpec
 
 log = logging.getLogger(__name__)
@@ -45,6 +45,9 @@ class _Spooled:
     whole: Checkpoint | None = None  # the last one
     taken: CheckpointTaken | None = None  # which is under way
     follows_letters: bool = False  # that one does
+    uncommitted: Covered | None = None  # the last such one, until the directory is told
+    told: Offsets | None = None  # how much of it the directory knows
+    replayed: tuple[int, ...] = ()  # see `Savepoint`
     # What follows the answer of the spool, and of the directory; and the next look at the stage.
     on_spool: Callable[[SpoolUsed], None] | None = None
     on_stored: Step | None = None
@@ -100,7 +103,7 @@ class SpooledStages(dict[int, _Spooled]):
         carry out the changes that the device has missed, or show that the state could be read."""
         own, old, new = self[spec.id], start.envelope, spec.envelope
         assert new is not None
-        own.whole = merged(None, start.checkpoint)
+        own.whole, own.replayed = merged(None, start.checkpoint), start.replayed
         if not start.checkpoint.state:
             return spec
         if old.lineage.number != new.lineage.number:
@@ -119,12 +122,15 @@ class SpooledStages(dict[int, _Spooled]):
             self._context.effects.append(SetTimer("awaited", SUBSCRIBER_RETURN_TIMEOUT))
 
     def settle(self, spec: StageSpec, start: Savepoint | None) -> None:
-        """Tell the directory which failed events come again: they may succeed this time."""
+        """Tell the directory which failed events come again, and which letters are replayed."""
         if spec.unsettled and (stage := self._plane.stages.get(spec.id)) is not None:
-            inputs = {} if start is None else dict(start.checkpoint.inputs)
-            posted = LettersPosted(spec.channel, spec.id, covered=inputs, resumed=spec.unsettled)
+            last = Checkpoint({}, {}, {}) if start is None else start.checkpoint
+            covered = Covered(dict(last.inputs), last.failures, resumed=True)
+            replayed = Replayed(self[spec.id].replayed)
+            posted = LettersPosted(spec.channel, spec.id, replayed=replayed, covered=covered)
             self._context.send(self._context.directory, posted, ())
             stage.checkpointer.note_letters()  # no checkpoint passes them before that is stored
+            stage.checkpointer.urge()
 
     def is_resuming(self, id: int) -> bool:
         return id in self and bool(self[id].steps)
@@ -159,6 +165,8 @@ class SpooledStages(dict[int, _Spooled]):
         own, new = self[stage.spec.id], taken.checkpoint
         counts = any(count >= COUNTED for _, count in new.inputs.values())
         own.follows_letters = stage.checkpointer.follows_letters
+        if taken.replayed is not None:
+            own.replayed, own.follows_letters = taken.replayed.succeeded, True
         # Without any of these, a replay is enough.
         if own.whole or stage.output.commits or new.saved or counts or own.follows_letters:
             new = own.whole = merged(own.whole, new)
@@ -169,6 +177,16 @@ class SpooledStages(dict[int, _Spooled]):
             self._context.send(self._context.directory, empty, ())
         else:
             self._write(stage)
+
+    def commit_letters(self, stage: Stage) -> None:
+        """Report the failed input that no other place of the filter would need again."""
+        own, done = self[stage.spec.id], stage.checkpointer.acknowledged
+        if (covered := own.uncommitted) is not None and done != own.told:
+            own.told, spec = dict(done), stage.spec
+            posted = LettersPosted(spec.channel, spec.id, covered=replace(covered, inputs=own.told))
+            self._context.send(self._context.directory, posted, ())
+            if later(done, covered.inputs) == done:
+                own.uncommitted = None
 
     def stay(self, stage: Stage) -> None:
         """A move has ended, and the filter is here: the spool is enough from now on."""
@@ -186,7 +204,7 @@ class SpooledStages(dict[int, _Spooled]):
             self._written(stage, SpoolUsed(spec.id))
             return
         own.on_spool = partial(self._written, stage)
-        savepoint = Savepoint(spec.envelope, own.whole)
+        savepoint = Savepoint(spec.envelope, own.whole, own.replayed)
         self._context.effects.append(UseSpool(spec.id, own.key, savepoint))
 
     def _written(self, stage: Stage, answer: SpoolUsed) -> None:
@@ -200,10 +218,8 @@ class SpooledStages(dict[int, _Spooled]):
             return
         if own.is_moving:
             self._holds.offer(stage)
-        elif own.follows_letters and own.whole is not None:
-            spec, inputs = stage.spec, dict(own.whole.inputs)
-            posted = LettersPosted(spec.channel, spec.id, covered=inputs)
-            self._context.send(self._context.directory, posted, ())
+        if own.follows_letters and own.whole is not None:
+            own.uncommitted, own.told = Covered(dict(own.whole.inputs), own.whole.failures), None
         own.retry_at, own.on_look = 0.0, partial(self._finish, stage.spec.id)
         self._plane.touch(stage.spec.id)
 

@@ -27,6 +27,7 @@ from activebroker.node.dataplane.stage.activity import (
     Task,
 )
 from activebroker.node.dataplane.stage.checkpointer import Acknowledgement, CheckpointState
+from activebroker.node.dataplane.stage.dead_letter_outbox import in_pages
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import BUSY, StageState
@@ -372,6 +373,8 @@ class Stages:
             else:
                 self._context.send(self._context.directory, taken, ())
         self._acknowledge(stage.checkpointer.acknowledgements())
+        if stage.spec.spooled:
+            self.spooled.commit_letters(stage)
         if isinstance(stage, LogStage):
             self._watch_log(stage)
         if (replica := stage.replica) is not None:
@@ -401,6 +404,8 @@ class Stages:
         if stage.outlet.ended:  # its subscribers have been sent all that they will get
             return ()
         inputs = stage.checkpointer.inputs
+        if order.repeats:
+            return stage.replay.awaited(order.sent)
         found = {name for name, at in order.sent.items() if inputs.get(name, NOWHERE) < at}
         if order.output:
             found |= stage.operator.delayed(stage.output.unsent, stage.outlet)
@@ -439,10 +444,16 @@ class Stages:
     def _post(self, stage: Stage, gone: bool) -> None:
         """Tell the directory of failures, and of what has come of a replay."""
         context, spec = self._context, stage.spec
+        if (resumed := stage.outbox.resumed) is not None:
+            stage.outbox.resumed = None
+            context.send(
+                context.directory, LettersPosted(spec.channel, spec.id, covered=resumed), ()
+            )
         if stage.outbox.has_letters:
             urgent = gone or stage.inlet.quiet or stage.changer.is_under_way
             if (posted := stage.outbox.take(context.now, urgent)) is not None:
-                context.send(context.directory, posted, ())
+                for part in in_pages(posted):
+                    context.send(context.directory, part, ())
         stage.outbox.urgent = False
         if stage.replay.under_way:
             if (outcome := stage.replay.take_outcome()) is not None:

@@ -21,7 +21,7 @@ from activebroker.filters import Envelope
 from activebroker.node.effects import UseSpool
 from activebroker.node.inputs import SpoolUsed
 from activebroker.protocol.blocks import blocks_of
-from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offset, Offsets, SavedOutput
 from activebroker.protocol.stage_spec import Savepoint
 from derivation.protocol import InBlocks, State
 
@@ -46,7 +46,8 @@ class _Head(Struct, frozen=True):
     blocks: dict[str, str] = {}
     earlier: list[tuple[str, Offsets]] = []  # output, each with its end
     saved: list[Output] = []  # output after that
-    released: int = 0
+    failures: Offset = NOWHERE
+    replayed: tuple[int, ...] = ()
 
     @property
     def parts(self) -> set[str]:
@@ -103,9 +104,11 @@ class CheckpointFiles:
             if each.upto > head.outputs.get(each.supplier, NOWHERE)
         )
         checkpoint = Checkpoint(
-            state, {**head.inputs}, {**head.outputs}, saved, False, head.released
+            state, {**head.inputs}, {**head.outputs}, saved, False, head.failures
         )
-        savepoint = Savepoint(decode(self._get(head.code), type=Envelope), checkpoint)
+        savepoint = Savepoint(
+            decode(self._get(head.code), type=Envelope), checkpoint, head.replayed
+        )
         return SpoolUsed(stage, savepoint, {n: self._get(at) for n, at in head.blocks.items()})
 
     def _write(self, key: str, savepoint: Savepoint, block: Callable[[str], bytes]) -> None:
@@ -134,7 +137,9 @@ class CheckpointFiles:
         }
         blocks = {name: old.blocks.get(name) or put(block(name)) for name in blocks_of(new.state)}
         code, offsets = put(encoded(savepoint.envelope)), ({**new.inputs}, {**new.outputs})
-        head = _Head(code, state, *offsets, blocks, earlier, saved, new.released)
+        head = _Head(
+            code, state, *offsets, blocks, earlier, saved, new.failures, savepoint.replayed
+        )
         if head != old:  # an idle hook asks for a checkpoint, whatever it has done
             self._blobs.save(key, encoded(head))
             self._heads[key] = head

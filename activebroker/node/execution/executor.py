@@ -442,6 +442,7 @@ class Executor:
         match work:
             case RunStage(stage, items):
                 result = sink.finish() if work.end else sink.write(items, work.spans, work.offer)
+                result.written = sink.take_written()
                 if result.failures and not result.rows:
                     result.rows = failed_rows(result.failures, items)
                 return [WorkDone(stage, result)]

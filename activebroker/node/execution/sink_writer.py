@@ -81,7 +81,7 @@ class SinkWriter:
         self._had: Offsets = {}  # by the marks of earlier places
         self._seqs: Offsets = {}  # as in a mark, of all commits
         self._awaited: set[str] = set()  # streams whose replay has yet to come to its `_seqs`
-        self._has_warned = False
+        self._has_warned = self._has_told = False
         self._saved: Offsets = dict(spec.checkpoint.inputs) if spec.checkpoint else {}
         self._pending: list[tuple[Batch, Span | None]] = []  # since the last commit
         # Those of the last commit, whose checkpoint may not be stored. A replay needs all.
@@ -107,6 +107,13 @@ class SinkWriter:
         for batch, span in zip_longest(batches, spans):
             result.failures += self._persist(partial(self._write, batch, span)) or ()
         return self._with_late(result)
+
+    def take_written(self) -> Offsets | None:
+        """How far earlier places have committed, once that is known; only once."""
+        if self._has_told or not self._is_open:
+            return None
+        self._has_told = True
+        return dict(self._had)
 
     def commit(self) -> None:
         if self._pending:

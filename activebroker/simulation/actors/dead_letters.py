@@ -258,7 +258,10 @@ class Letters:
         cut = {each.name for each in mine if allowance.cut(each, users.channels[0])}
         # A filter at its suppliers has no checkpoint, and dies with the process that it is in.
         unsaved = one.at_suppliers and bool(self._world.deaths)
-        if twice := sorted(key for key, n in (kept + came).items() if n > 1 and not unsaved):
+        told = Counter((e.supplier, e.seq) for e in page.letters if e.number in page.doubted)
+        if told and not unsaved:
+            yield f"{sorted(told)} are in doubt"
+        if twice := sorted(key for key, n in (kept - told + came).items() if n > 1):
             yield f"{twice} are there more than once"
         if strange := {name for name, _ in came} - {each.name for each in mine}:
             yield f"events of {strange}"

@@ -82,7 +82,6 @@ class Excuse(StrEnum):
     STATE_LOST = "events: in the filters of a fabric that restarts without data"
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
     REPEATED = "events: sent again, and reach a subscription by a new way"
-    EARLY_REPLAY = "events: replayed before a recovered filter has had all its input again"
     DROPPED = "events: dropped by a full spool after a lost node had sent them"
     REVIVED = "events: missed by a stopped filter that an upgrade restarts"
     AHEAD = "events: a lost consumer was ahead of a keyed state"

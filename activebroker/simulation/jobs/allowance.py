@@ -5,7 +5,6 @@ from __future__ import annotations
 from activebroker.core.errors import ActiveBrokerError, FilterStopped, LogUnavailable
 from activebroker.simulation.checks.allowance import Allowance, Excuse
 from activebroker.simulation.jobs.chain import Chain
-from activebroker.simulation.jobs.filters import POISONED
 from activebroker.simulation.jobs.publishers import Origin, Publisher
 from activebroker.simulation.jobs.readers import Reader
 from activebroker.simulation.model.job import BATCHES, LEFT, SHARED
@@ -75,12 +74,6 @@ class Losses:
     def was_away(self, own: Publisher) -> bool:
         """Whether its node may have been lost. A source may have run anywhere."""
         return own.host in self._world.deaths if own.host else bool(self._world.deaths)
-
-    def may_follow_replay(self, origin: Origin) -> bool:
-        """Whether an event may have met the state of its key with replayed letters, and without."""
-        own, was_away = origin.publisher, self.was_away(origin.publisher)
-        may = self._chain.replayed and was_away and own.rows[origin.number].group == POISONED
-        return self.allowance.use(Excuse.EARLY_REPLAY if may else None)
 
     def may_repeat(self, reader: Reader, own: Publisher) -> bool:
         """A subscription that has switched does not know the earlier offsets of a source, nor the

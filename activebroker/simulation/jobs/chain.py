@@ -325,10 +325,10 @@ class Chain:
 
     def read_letters(self) -> Script[None]:
         for link in self.links[: self.depth]:
-            self.letters[link.kind] = yield from self._read_letters(link.kind, link.fails)
+            self.letters[link.kind] = yield from self._read_letters(link.kind)
         for name, narrow in self.narrow.items():
             if narrow.raises and not self._world.era:
-                self.letters[name] = yield from self._read_letters(name, False)
+                self.letters[name] = yield from self._read_letters(name)
 
     def read_results(self) -> Script[None]:
         yield from self.read_letters()
@@ -338,16 +338,14 @@ class Chain:
             replicas.hear(News(base, tuple((False, each) for each in entries)))
             self.total = replicas.values["total"]
 
-    def _read_letters(self, name: str, may_mend: bool) -> Script[list[str]]:
+    def _read_letters(self, name: str) -> Script[list[str]]:
         after, traces = 0, list[str]()
         while True:
             page = yield from self._programs.insist(ReadLetters(name, after))
             if page is None or not page.letters:
                 return traces
             after = page.letters[-1].number
-            # After a recovery, the event of such a letter has succeeded.
-            letters = (e for e in page.letters if not (may_mend and e.number in page.doubted))
-            traces += (trace for each in letters for trace in self._traces_in(each, page))
+            traces += (trace for each in page.letters for trace in self._traces_in(each, page))
 
     def _traces_in(self, letter: Letter, page: Page) -> list[str]:
         """Its event is a reading, or the partial result of a pane."""

@@ -339,8 +339,7 @@ class Checker:
                 or self._mixes_losses(kind.removesuffix(ROWS))
             ):
                 continue
-            if not any(map(self._losses.may_follow_replay, self._origins(trace))):
-                yield f"state: {kind} has marked {trace} with {mark}, and for others with {before}"
+            yield f"state: {kind} has marked {trace} with {mark}, and for others with {before}"
 
     def _states(self, link: Link, depth: int) -> Iterator[str]:
         kind, expected = link.kind, self._expected[depth + 1]

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import pytest
-from scene_for_tests import FOUND_LOST, Scene
+from scene_for_tests import FOUND_LOST, Scene, Source
 
 from activebroker.core.errors import Cause, ReplayFailed
 from activebroker.directory.model.dead_letter_ledger import KINDS
 from activebroker.filters import FIFOFilter
 from activebroker.node.dataplane.stage import dead_letter_outbox as posting
 from activebroker.protocol.letters import MOST_BYTES, ReadLetters, ReplayLetters
-from activebroker.protocol.requests import Reconfigure
-from activebroker.simulation.actors.dead_letters import Choosy, ChoosyCount
+from activebroker.protocol.requests import OpenSupplier, Reconfigure
+from activebroker.simulation.actors.dead_letters import Choosy, ChoosyCount, ChoosyLoop
 from activebroker.simulation.model.filters import Count, envelope_of
 
 
@@ -56,8 +56,8 @@ def test_failures_that_two_recoveries_repeat_count_once():
     assert not scene.directory.context.records.of("failed span", derived)
 
 
-@pytest.mark.parametrize(("deterministic", "left"), [(True, 1), (False, 0)])
-def test_an_event_that_succeeds_the_second_time(monkeypatch, deterministic, left):
+@pytest.mark.parametrize("deterministic", [True, False])
+def test_an_event_that_succeeds_the_second_time(monkeypatch, deterministic):
     filter = type("Flaky", (Flaky,), {"deterministic": deterministic})
     scene = Scene()
     source, derived = scene.supplier("east", "A"), scene.derive(filter, "atlanta")
@@ -70,15 +70,20 @@ def test_an_event_that_succeeds_the_second_time(monkeypatch, deterministic, left
     monkeypatch.delenv("LETTERS_FAIL")
     scene.net.run_for(FOUND_LOST)
     assert sink.traces == ["0"]
-    assert (page(scene, derived).failed, page(scene, derived).kept) == (left, left)
-    assert len(page(scene, derived).doubted) == left
+    assert (page(scene, derived).failed, page(scene, derived).kept) == (0, 0)
     assert scene.ask("west", ReplayLetters(derived, 20.0)).succeeded == 0
 
 
-def test_a_letter_whose_event_may_come_again_is_replayed_only_by_its_number():
+def open_again(scene, host, stream=None):
+    """A supplier that sends its events from the first again. Returns it with its stream."""
+    outlet = scene.ask(host, OpenSupplier("x", "A", host, stream, seq=0, spool="one"))
+    return Source(scene.host(host), "A", outlet), scene.host(host).node.plane.outlets[outlet].stream
+
+
+def test_a_letter_whose_event_comes_again_is_not_replayed_even_by_its_number():
     scene = Scene()
-    source, derived = scene.supplier("east", "A"), scene.derive(Choosy, "atlanta")
-    sink = scene.subscribe("west", derived)
+    sink = scene.subscribe("west", derived := scene.derive(Choosy, "atlanta"))
+    source, stream = open_again(scene, "east")
     scene.net.run_for(2.0)
     source.publish(0)
     scene.net.run_until(lambda: scene.directory.context.records.of("letter", derived))
@@ -87,9 +92,68 @@ def test_a_letter_whose_event_may_come_again_is_replayed_only_by_its_number():
     scene.net.run_for(FOUND_LOST)
     mend(scene, derived, Choosy)
     assert scene.ask("west", ReplayLetters(derived, 20.0)).succeeded == 0
-    assert scene.ask("west", ReplayLetters(derived, 20.0, (1,))).succeeded == 1
+    assert scene.ask("west", ReplayLetters(derived, 20.0, (1,))).succeeded == 0
+    open_again(scene, "west", stream)[0].publish(0)
     scene.settle()
-    assert sink.traces == ["0"]
+    assert sink.traces == ["0"] and page(scene, derived).failed == 0
+
+
+@pytest.mark.parametrize("filter", [ChoosyCount, ChoosyLoop])
+def test_a_replay_does_not_overtake_events_that_come_again(filter):
+    scene = Scene()
+    sink = scene.subscribe("west", derived := scene.derive(filter, "atlanta"))
+    source, stream = open_again(scene, "east")
+    source.publish(0)
+    mend(scene, derived, filter)
+    scene.net.run_for(3.0)
+    source.publish(2)
+    scene.net.run_until(lambda: sink.traces)
+    scene.net.crash("atlanta")
+    scene.net.crash("east")
+    scene.net.run_for(FOUND_LOST)
+    early = scene.ask("west", ReplayLetters(derived, 20.0))
+    assert (early.succeeded, early.awaited) == (0, ("A",))
+    open_again(scene, "west", stream)[0].publish(0, 2)
+    assert scene.ask("west", ReplayLetters(derived, 20.0)).succeeded == 1
+    scene.settle()
+    assert sink.traces == ["1/1", "0/2"]
+
+
+def test_an_overtaken_event_that_does_not_fail_again_keeps_its_letter(monkeypatch):
+    """The filter is not deterministic, and does not say so."""
+    scene = Scene()
+    source, derived = scene.supplier("east", "A"), scene.derive(Flaky, "atlanta")
+    sink = scene.subscribe("west", derived)
+    scene.net.run_for(2.0)
+    monkeypatch.setenv("LETTERS_FAIL", "1")
+    source.publish(0)
+    scene.net.run_until(lambda: scene.directory.context.records.of("letter", derived))
+    monkeypatch.delenv("LETTERS_FAIL")
+    source.publish(0)
+    scene.net.run_until(lambda: sink.traces)
+    scene.net.crash("atlanta")
+    scene.net.run_for(FOUND_LOST)
+    assert page(scene, derived).doubted == (1,)
+    assert scene.ask("west", ReplayLetters(derived, 20.0)).succeeded == 0
+    assert scene.ask("west", ReplayLetters(derived, 20.0, (1,))).succeeded == 1
+
+
+def test_a_letter_is_not_applied_again_after_a_supplier_has_died_in_its_replay():
+    scene = Scene()
+    source, derived = scene.supplier("east", "A"), scene.derive(Choosy, "supplier")
+    scene.supplier("west", "B")
+    sink = scene.subscribe("east", derived)
+    source.publish(0)
+    mend(scene, derived, Choosy)
+    scene.begin("west", ReplayLetters(derived, 20.0))
+    (stage,) = scene.host("east").node.plane.stages.built.values()
+    scene.net.run_until(lambda: stage.replay.under_way)
+    scene.net.cut("east", "hub")
+    scene.net.run_until(lambda: sink.traces)
+    scene.net.crash("east")
+    scene.net.run_for(FOUND_LOST)
+    assert page(scene, derived).doubted == (1,)
+    assert scene.ask("west", ReplayLetters(derived, 20.0)).succeeded == 0
 
 
 @pytest.mark.slow

@@ -19,9 +19,9 @@ FIRST = LETTERS * AIMED
 PLANTS = Plants()
 
 
-@PLANTS.add("a failure that recovery repeats counts again", Ledger, "doubt")
+@PLANTS.add("a failure that recovery repeats counts again", Ledger, "roll_back")
 def _(original):
-    return lambda self: None
+    return lambda self, *_: None
 
 
 @PLANTS.add("a checkpoint does not carry the letters that it has replayed", letters, "checkpointed")

@@ -80,6 +80,7 @@ class Fabric:
             set_timer=self._set_timer,
             now=lambda: self.time,
             read_blocks=lambda names, done, found: done(None),
+            write_blocks=lambda blocks: None,
         )
         self.context = Context(self.member("hub"), self.outside)
         self.graph, self.members = self.context.graph, self.context.members

@@ -1,19 +1,23 @@
 """Failures that a device has checkpointed, of a filter that then moves without the device."""
 
 from pathlib import Path
-from types import SimpleNamespace
 
 import msgspec
 import pytest
 
-from activebroker.directory.model import dead_letter_ledger
-from activebroker.directory.model.dead_letter_ledger import SETTLED, SPAN, Ledger, Remains
+from activebroker.directory.model.dead_letter_ledger import DONE, SETTLED, SPAN, Ledger
+from activebroker.directory.persistence.records import Records
 from activebroker.protocol.letters import Failed, Letter
 
 
 @pytest.fixture
 def shelf():
-    return Remains(SimpleNamespace(of=lambda kind, channel: {}), "c")
+    """The file has an earlier release's records of three such failures. It is never made again."""
+    path = Path(__file__).parents[1] / "compatibility" / "settled-spans.msgpack"
+    records = Records()
+    for kind, values in msgspec.msgpack.decode(path.read_bytes()).items():
+        records.replace(kind, "c", values)
+    return records
 
 
 def fail(ledger, after, upto, *seqs):
@@ -21,41 +25,24 @@ def fail(ledger, after, upto, *seqs):
     ledger.post([Failed("device", (1, after), (1, upto), len(seqs), letters)], {})
 
 
-def settled(shelf, count):
-    ledger = Ledger(shelf, "c")
-    for seq in range(count):
-        fail(ledger, seq, seq + 1, seq)
-        ledger.cover({"device": (1, seq + 1)}, exactly=False, settles=True)
-    return ledger
-
-
 @pytest.mark.parametrize("resent_from", range(4))
 @pytest.mark.parametrize("discards", [False, True])
 def test_they_count_once_and_are_never_in_doubt(shelf, resent_from, discards):
-    ledger = settled(shelf, 3)
+    ledger = Ledger(shelf, "c")
     if discards:
         ledger.discard(None)
     ledger.expect_again({"device"})
-    assert not ledger.doubted({"device"})
+    assert not ledger.doubted()
     fail(ledger, resent_from, 4, *range(resent_from, 4))
-    ledger.cover({"device": (1, 4)}, exactly=True)
-    assert [each.seq for each in ledger.letters(0)] == ([3] if discards else [0, 1, 2, 3])
+    ledger.commit(lambda span: span.is_covered({"device": (1, 4)}, (0, 0)))
+    assert [each.seq for each in ledger.store.letters(0, {})] == ([3] if discards else [0, 1, 2, 3])
     assert ledger.tally.failed == 4
     assert not (shelf.of(SPAN, "c") or shelf.of(SETTLED, "c"))
 
 
-@pytest.mark.parametrize("limit", ["MOST_LETTERS", "MOST_SPANS"])
-def test_only_the_newest_are_remembered(shelf, monkeypatch, limit):
-    monkeypatch.setattr(dead_letter_ledger, limit, 2)
-    settled(shelf, 5)
-    assert list(shelf.of(SETTLED, "c")) == ["4", "5"]
-
-
-def test_stored_ones_count_once():
-    """The file has the records of `settled(shelf, 3)` by kind. It is never made again."""
-    path = Path(__file__).parents[1] / "compatibility" / "settled-spans.msgpack"
-    stored = msgspec.msgpack.decode(path.read_bytes())
-    ledger = Ledger(Remains(SimpleNamespace(of=lambda kind, _: stored.get(kind, {})), "c"), "c")
-    ledger.expect_again({"device"})
-    fail(ledger, 1, 4, 1, 2, 3)
-    assert [each.seq for each in ledger.letters(0)] == [0, 1, 2, 3]
+def test_a_device_has_one_record_of_its_settled_input(shelf):
+    ledger = Ledger(shelf, "c")
+    for count in range(5):
+        ledger.settle({"device": (1, count)})
+    assert ledger.settled(["device", "other"]) == {"device": (1, 4)}
+    assert len(shelf.of(DONE, "c")) == 1

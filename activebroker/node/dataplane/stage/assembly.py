@@ -74,6 +74,8 @@ class Assembly:
         if spec.envelope is not None:
             self._equip(spec.envelope)
         self._register()
+        if spec.settled and kept is None:
+            self.handover.take_over(spec.settled, {})
         if spec.checkpoint is not None and kept is None:
             self.handover.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
 
@@ -99,6 +101,11 @@ class Assembly:
             commit = self.replay.commit or OutputCommit(checkpointer, outlet, None)
             self.output = self.replay.commit = commit
             commit.replica = self.replica
+
+    def _commit_from_now(self) -> None:
+        if not self.output.commits and self.replay.output is None:
+            self.output = self.replay.commit = OutputCommit(self.checkpointer, self.outlet, None)
+            self._register()
 
     def _register(self) -> None:
         self.scheduler.register(

@@ -69,7 +69,7 @@ class Checkpointer(Activity):
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: Outlet) -> None:
         self.state = CheckpointState.IDLE
         self.inputs: Offsets = {}  # how far the filter has come
-        self.released = 0  # see `Checkpoint`
+        self.failures = spec.stream, 0  # see `Checkpoint`
         self.fails = False  # its state cannot be snapshotted: elsewhere it would start afresh
         self.spooled = bool(spec.spooled)
         self.recovers = spec.recovers or self.spooled  # it continues if its node is lost
@@ -324,7 +324,7 @@ class Checkpointer(Activity):
             self._made = made | {each.supplier: each.upto for each in saved}
         self._has_output |= self.spooled and (bool(saved) or outputs != made)
         inputs = of_suppliers(self.inputs, names)
-        checkpoint = Checkpoint(state, inputs, outputs, saved, changed is not None, self.released)
+        checkpoint = Checkpoint(state, inputs, outputs, saved, changed is not None, self.failures)
         if self.state is CheckpointState.TAKING:
             self.state, self._checkpoint = CheckpointState.ACKNOWLEDGING, checkpoint
         else:
@@ -378,6 +378,10 @@ class Checkpointer(Activity):
         self._unlogged.append((self._made, inputs))
         self._haste, self._presses = self._haste or self._presses, self._presses and self._hurried
         return self.acknowledgements()
+
+    @property
+    def acknowledged(self) -> Offsets:
+        return self._acknowledged
 
     def acknowledgements(self) -> list[Acknowledgement]:
         """Those that are due now, once."""

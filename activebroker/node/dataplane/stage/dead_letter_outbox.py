@@ -1,16 +1,19 @@
 """A stage's failures on their way to the directory, which keeps them as dead letters.
 
 They go before any checkpoint that covers their events, on the same link. So what a filter has
-acknowledged and failed on is at the directory. All failures are counted, but a filter that fails
-all the time sends only so many letters, and so many messages, a second.
+acknowledged and failed on is at the directory. All failures are counted. A filter that has sent as
+many letters as its channel keeps sends further ones at a bounded rate.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, groupby, repeat
+
+from msgspec.structs import replace
 
 from activebroker.core.limits import MAX_DEAD_LETTER_EVENT_BYTES
 from activebroker.core.streams import suffix_of
@@ -25,15 +28,20 @@ from activebroker.node.dataplane.stage.activity import (
 from activebroker.protocol.letters import (
     MOST_BYTES,
     MOST_LETTERS,
+    MOST_STORED_BYTES,
+    PAGE_LETTERS,
+    Covered,
     Failed,
     Letter,
     LettersPosted,
     Types,
+    a_page,
 )
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 from activebroker.protocol.stage_spec import StageSpec
 
 LETTERS_A_SECOND, BYTES_A_SECOND = 100, 128 << 10  # once as many as a channel keeps have gone
+STORED_BYTES_A_SECOND = 1 << 20  # the same, with a data directory
 MESSAGES, MESSAGES_A_SECOND = 100, 10
 
 Lost = tuple[Failure, Row | None]
@@ -57,6 +65,7 @@ class _Span:
     after: Offset
     upto: Offset
     count: int = 0
+    overtaken: bool = False
     letters: list[Letter] = field(default_factory=list)
 
 
@@ -65,7 +74,9 @@ class LetterOutbox(Activity):
 
     def __init__(self, spec: StageSpec) -> None:
         self.urgent = False  # a checkpoint has been taken, and they go before it
+        self.resumed: Covered | None = None  # where a sink continues; that goes before them
         self._spec = spec
+        self._is_stored = spec.durable and not (spec.envelope and spec.envelope.author)
         self._spans: dict[tuple[str, int], _Span] = {}  # by the name and the number of the stream
         self._lost: deque[tuple[_Span, Lost]] | None = None
         self._buckets: tuple[Bucket, Bucket, Bucket] | None = None  # most stages never fail
@@ -75,19 +86,27 @@ class LetterOutbox(Activity):
         """Failures wait to be sent to the directory."""
         return bool(self._spans)
 
-    def add(self, lost: Sequence[Lost], more: int, before: Offsets, taken: Offsets) -> None:
+    def add(
+        self,
+        lost: Sequence[Lost],
+        more: int,
+        before: Offsets,
+        taken: Offsets,
+        overtaken: bool = False,
+    ) -> None:
         """Note failures, and `more` of which only the number is known. The filter was `before`
         these offsets, and has `taken` input up to those; none, if recovery does not repeat it."""
         if not lost and not more:
             return
         if self._lost is None:
-            self._lost = deque(maxlen=MOST_LETTERS)
+            self._lost = deque(maxlen=None if self._spec.durable else MOST_LETTERS)
         first = next(iter(taken), "")
         suffix = suffix_of(first)
         for supplier, group in groupby(lost, key=lambda each: each[0].supplier):
             name, run = supplier + suffix, list(group)
             span = self._span(name if name in taken else first, before, taken)
             span.count += len(run)
+            span.overtaken |= overtaken
             self._lost.extend(zip(repeat(span), run))
         if more:
             self._span(first, before, taken).count += more
@@ -100,31 +119,39 @@ class LetterOutbox(Activity):
         """The message for the directory, if it is time for one."""
         if self._lost is None:
             return None
-        self._buckets = messages, letters, nbytes = self._buckets or (
-            Bucket(MESSAGES, MESSAGES_A_SECOND),
-            Bucket(MOST_LETTERS, LETTERS_A_SECOND),
-            Bucket(MOST_BYTES, BYTES_A_SECOND),
-        )
+        self._buckets = messages, letters, nbytes = self._buckets or self._new_buckets()
+        is_full = self._is_stored and len(self._lost) >= PAGE_LETTERS
         for bucket in self._buckets:
             bucket.refill(now)
         if messages.left >= 1:
             messages.left -= 1
-        elif not (urgent or self.urgent):
+        elif not (urgent or self.urgent or is_full):
             return None
         types: Types = {}
-        for span, (failure, row) in reversed(self._lost):  # the newest are kept
-            if letters.left < 1 or nbytes.left <= 0:
-                break
+        while self._lost and letters.left >= 1 and nbytes.left > 0:
+            span, (failure, row) = self._lost.pop()  # the newest are kept
             span.letters.append(letter := letter_of(failure, row))
             letters.left, nbytes.left = letters.left - 1, nbytes.left - letter.nbytes
             if row is not None and letter.type and letter.type not in types:
                 types[letter.type] = describe(row[0].type)
+        unsent = reversed(self._lost) if self._spec.durable else ()
+        dropped: dict[str, int] = {}
+        for _, (failure, _) in unsent:
+            if 0 <= failure.seq <= dropped.get(failure.supplier, failure.seq):
+                dropped[failure.supplier] = failure.seq
         failed = tuple(
-            Failed(name, each.after, each.upto, each.count, tuple(reversed(each.letters)))
+            Failed(name, each.after, each.upto, each.count, (*each.letters[::-1],), each.overtaken)
             for (name, _), each in self._spans.items()
         )
         self._spans, self._lost = {}, None
-        return LettersPosted(self._spec.channel, self._spec.id, failed, types)
+        return LettersPosted(self._spec.channel, self._spec.id, failed, types, dropped=dropped)
+
+    def _new_buckets(self) -> tuple[Bucket, Bucket, Bucket]:
+        messages = Bucket(MESSAGES, MESSAGES_A_SECOND)
+        if self._is_stored:
+            nbytes = Bucket(MOST_BYTES + MOST_STORED_BYTES, STORED_BYTES_A_SECOND)
+            return messages, Bucket(math.inf, 0), nbytes
+        return messages, Bucket(MOST_LETTERS, LETTERS_A_SECOND), Bucket(MOST_BYTES, BYTES_A_SECOND)
 
     def _span(self, name: str, before: Offsets, taken: Offsets) -> _Span:
         upto = taken.get(name, NOWHERE)
@@ -132,6 +159,21 @@ class LetterOutbox(Activity):
             span = self._spans[name, upto[0]] = _Span(before.get(name, NOWHERE), upto)
         span.upto = upto
         return span
+
+
+def in_pages(posted: LettersPosted) -> Iterator[LettersPosted]:
+    """The message in parts of about a page, so that the directory is never busy for long."""
+    letters = [letter for failed in posted.failed for letter in failed.letters]
+    if len(a_page(letters)) < len(letters):
+        for failed in posted.failed:
+            rest = iter(failed.letters)
+            while page := a_page(rest):
+                part = replace(failed, count=len(page), letters=page)
+                yield replace(posted, failed=(part,), dropped={})
+        unsent = (replace(e, count=e.count - len(e.letters), letters=()) for e in posted.failed)
+        posted = replace(posted, failed=tuple(failed for failed in unsent if failed.count))
+    if posted.failed:
+        yield posted
 
 
 def letter_of(failure: Failure, row: Row | None = None) -> Letter:

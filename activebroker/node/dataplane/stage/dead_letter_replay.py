@@ -19,7 +19,7 @@ from activebroker.core.streams import replay_suffix, supplier_in
 from activebroker.events import Batch, TypeRegistry, load
 from activebroker.events.batch import concat
 from activebroker.filters import Failure, RunResult
-from activebroker.matching import Chunk
+from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.activity import (
     AFTER_OUTPUT,
@@ -34,11 +34,10 @@ from activebroker.node.dataplane.stage.output_commit import OutputCommit
 from activebroker.node.dataplane.stage.states import StageState
 from activebroker.node.effects import RunStage
 from activebroker.protocol.flows import StreamEnded
-from activebroker.protocol.letters import MOST_LETTERS, FeedLetters, Letter, Replayed, Run
-from activebroker.protocol.specs import SavedOutput
+from activebroker.protocol.letters import BUSY, MOST_LETTERS, FeedLetters, Letter, Replayed, Run
+from activebroker.protocol.specs import NOWHERE, Offsets, SavedOutput
 from activebroker.protocol.stage_spec import StageSpec
 
-BUSY = "an earlier replay is still under way"
 ENDED = "its filter has ended, or has moved"
 
 Answer = Callable[[int | str], None]
@@ -89,6 +88,20 @@ class LetterReplay(Job):
     def outcome(self) -> Replayed | None:
         """What a checkpoint that is taken now has to carry."""
         return self._outcome if self._untold else None
+
+    def awaited(self, began: Offsets) -> tuple[str, ...]:
+        """The suppliers of which a subscriber has output, after `began`, that a recovered filter
+        has yet to make again. Their letters would change the state that has made it."""
+        outlet, found = self._outlet, set()
+        for subscriber in (each for each in outlet.subscribers.values() if not each.closed):
+            for name, at in subscriber.since.items():
+                taken = self._checkpointer.inputs.get(name, NOWHERE)
+                is_count = at[1] >= COUNTED or not outlet.in_step
+                has_passed = taken[0] > at[0] if is_count else taken >= at
+                made = max(began.get(name, NOWHERE), outlet.offsets.get(name, NOWHERE))
+                if made < at and not has_passed:
+                    found.add(name)
+        return tuple(sorted(found))
 
     def begin(self, order: FeedLetters, registry: TypeRegistry, answer: Answer) -> None:
         if self._answer is not None:

@@ -8,7 +8,6 @@ from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.node.dataplane.stage.activity import Activity
 from activebroker.node.dataplane.stage.piece import Piece
-from activebroker.protocol.specs import Offsets
 
 
 class InputOrder(Activity):
@@ -47,7 +46,5 @@ class InputOrder(Activity):
         """What the runner learns with a piece of work."""
         return None
 
-    def done(self, result: RunResult) -> tuple[Offsets, Offsets] | None:
-        """Take the result of a run. Returns the offsets in this order before and after the run,
-        unless they are those of the input."""
-        return None
+    def done(self, result: RunResult) -> None:
+        """Take the result of a run."""

@@ -7,11 +7,12 @@ the scheduler says what may proceed. A stage takes nothing while its outlet is n
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import chain
 
 from msgspec import structs
 
 from activebroker.core.errors import Cause, FilterStopped, flatten
-from activebroker.core.streams import supplier_in
+from activebroker.core.streams import WITHOUT_INPUT, supplier_in
 from activebroker.filters import RunResult
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import Chunk
@@ -19,7 +20,7 @@ from activebroker.node.dataplane.flow.inlet import InFlow, supplier_of
 from activebroker.node.dataplane.stage.activity import Task
 from activebroker.node.dataplane.stage.assembly import Assembly
 from activebroker.node.dataplane.stage.call_window import CallWindow
-from activebroker.node.dataplane.stage.dead_letter_outbox import lost_in
+from activebroker.node.dataplane.stage.dead_letter_outbox import Lost, lost_in
 from activebroker.node.dataplane.stage.dead_letter_replay import as_published
 from activebroker.node.dataplane.stage.inbox import Item, size_of
 from activebroker.node.dataplane.stage.operators import operator_for
@@ -29,7 +30,8 @@ from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.stage.termination import Then
 from activebroker.node.effects import Effect, RunStage, SnapshotStage
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
-from activebroker.protocol.specs import NOWHERE, Offsets
+from activebroker.protocol.letters import Covered
+from activebroker.protocol.specs import NOWHERE, Offsets, later
 from derivation.protocol import Error, State
 
 
@@ -152,6 +154,7 @@ class Stage(Assembly):
             self.checkpointer.begin()
             if not self.operator.stateless and not self.checkpointer.fails:
                 self.scheduler.enter(StageState.SNAPSHOTTING)
+                self.outbox.urgent = True  # a sink commits with its snapshot
                 return SnapshotStage(self.spec.id, self.checkpointer.blocks)
             self._save({})
         return None
@@ -302,15 +305,29 @@ class Stage(Assembly):
     def _note_failures(self, result: RunResult) -> RunResult:
         """Post and count the failures of a run. Returns its result, without what a replay keeps."""
         lost, unnamed = lost_in(result), result.late - len(result.late_samples)
+        checkpointer = self.checkpointer
+        if result.written is not None and checkpointer.recovers:
+            self.outbox.resumed = Covered(later(checkpointer.inputs, result.written), resumed=True)
         if self.replay.in_hand is not None:
             lost = self.replay.done(result, lost)
             result = RunResult(failures=result.failures, stopped=result.stopped)
-        before, taken = self.order.done(result) or (self.checkpointer.inputs, self._piece.upto)
+        self.order.done(result)
         if lost or unnamed:
-            self.outbox.add(lost, unnamed, before, taken if self.checkpointer.recovers else {})
+            if checkpointer.spooled:  # after a restart, a later version may get these events
+                self._commit_from_now()
+            taken = (self._piece.upto or self._without_input(lost)) if checkpointer.recovers else {}
+            overtaken = not (self.output.commits or self.operator.reorders or result.stopped)
+            self.outbox.add(lost, unnamed, checkpointer.inputs, taken, overtaken)
             self.counters.lost(len(lost) + unnamed, result.late)
             self.checkpointer.note_letters()
         return result
+
+    def _without_input(self, lost: list[Lost]) -> Offsets:
+        """An offset for the failures of a run without input, which the next checkpoint covers."""
+        inputs, (stream, count) = self.checkpointer.inputs, self.checkpointer.failures
+        self.checkpointer.failures = at = stream, count + 1
+        own = (failure.supplier for failure, _ in lost if failure.supplier in inputs)
+        return {next(chain(own, inputs)) + WITHOUT_INPUT: at} if inputs else {}
 
     def _is_outdated(self, item: Item) -> bool:
         """Whether output of the end hook is lost; then it is counted."""

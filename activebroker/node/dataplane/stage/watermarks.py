@@ -14,7 +14,6 @@ from itertools import filterfalse
 
 from msgspec.structs import replace
 
-from activebroker.core.streams import MERGED
 from activebroker.core.timeouts import (
     PARENT_TIMEOUT,
     SUPPLIER_HOLD_TIMEOUT,
@@ -32,7 +31,6 @@ from activebroker.node.dataplane.stage.inbox import Inbox
 from activebroker.node.dataplane.stage.input_order import InputOrder
 from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.node.dataplane.stage.stalls import Stalls
-from activebroker.protocol.specs import Offsets
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.watermarks import (
     HoldWanted,
@@ -49,8 +47,7 @@ VALIDITY = 0.25  # seconds for which an answer about idleness holds
 
 
 class TimeOrder(InputOrder):
-    """For the stage of an aligned filter. Even one that commits its output saves its decisions:
-    dead letters that recovery repeats are recognised by their place in the merged stream."""
+    """For the stage of an aligned filter."""
 
     def __init__(
         self, spec: StageSpec, checkpointer: Checkpointer, inbox: Inbox, is_upgrade: bool
@@ -188,15 +185,13 @@ class TimeOrder(InputOrder):
         self.flushes &= not decides
         return facts
 
-    def done(self, result: RunResult) -> tuple[Offsets, Offsets] | None:
+    def done(self, result: RunResult) -> None:
         if (standing := result.standing) is None:
-            return None
-        self.standing, self._checkpointer.released = standing, standing.released
+            return
+        self.standing = standing
         self._silent = standing.silent or self._silent
         may_decide = self._replays and (self._reviewed or self.closing)
         self._news |= may_decide and not standing.frozen
-        span = {MERGED: (0, standing.before)}, {MERGED: (0, standing.released)}
-        return span if self._is_shared else None
 
     def tend(self, now: float, takes: bool, caught_up: bool) -> float | None:
         """Note the time, before the stage continues. Returns after how many seconds to call it
@@ -321,7 +316,3 @@ class TimeOrder(InputOrder):
 class RecordedOrder(TimeOrder):
     """The order of arrival, at the partitioner of a shared filter without a time. A recovered one
     repeats the order of its earlier place, and so has to learn which suppliers are gone."""
-
-    def done(self, result: RunResult) -> tuple[Offsets, Offsets] | None:
-        super().done(result)
-        return None
