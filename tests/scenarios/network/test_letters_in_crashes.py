@@ -76,7 +76,7 @@ def test_an_event_that_succeeds_the_second_time(monkeypatch, deterministic):
 
 def open_again(scene, host, stream=None):
     """A supplier that sends its events from the first again. Returns it with its stream."""
-    outlet = scene.ask(host, OpenSupplier("x", "A", host, stream, seq=0, spool="one"))
+    outlet = scene.ask(host, OpenSupplier("x", "A", host, stream, seq=0))
     return Source(scene.host(host), "A", outlet), scene.host(host).node.plane.outlets[outlet].stream
 
 
@@ -148,7 +148,6 @@ def test_a_letter_is_not_applied_again_after_a_supplier_has_died_in_its_replay()
     scene.begin("west", ReplayLetters(derived, 20.0))
     (stage,) = scene.host("east").node.plane.stages.built.values()
     scene.net.run_until(lambda: stage.replay.under_way)
-    scene.net.cut("east", "hub")
     scene.net.run_until(lambda: sink.traces)
     scene.net.crash("east")
     scene.net.run_for(FOUND_LOST)

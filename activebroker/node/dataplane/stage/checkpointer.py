@@ -69,7 +69,7 @@ class Checkpointer(Activity):
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: Outlet) -> None:
         self.state = CheckpointState.IDLE
         self.inputs: Offsets = {}  # how far the filter has come
-        self.failures = spec.stream, 0  # see `Checkpoint`
+        self.failures = (spec.stream, 0) if spec.stream else NOWHERE  # see `Checkpoint`
         self.fails = False  # its state cannot be snapshotted: elsewhere it would start afresh
         self.spooled = bool(spec.spooled)
         self.recovers = spec.recovers or self.spooled  # it continues if its node is lost
