@@ -368,7 +368,7 @@ class Inlets:
                 is_new = opened.supplier is not None and opened.so_far is None
                 # A recovered relay has had nothing yet, but will retain what it is sent again.
                 if opened.follows or not (is_new and stage.spec.durable):
-                    stage.checkpointer.urge()
+                    stage.checkpointer.urge_for_stream()
                 self._plane.awake[inlet.id] = stage
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))
         self._drop_broken(inlet)
@@ -394,7 +394,7 @@ class Inlets:
             stage.put(free)
             for flow, item in free:
                 if isinstance(item, FlowEnded):
-                    stage.checkpointer.urge()  # its outlet waits for the acknowledgement
+                    stage.checkpointer.urge_for_stream()
                     self._plane.facts.append(InputEnded(inlet.id, flow.id, flow.lost))
             ended = free and isinstance(free[-1][1], FlowEnded) and not inlet.holes
             if isinstance(stage.spec.role, RelayRole) and ended:

@@ -294,6 +294,11 @@ class Inlet:
         flow = self._own_flows.get(outlet)
         return flow is None or flow.id not in self.flows or flow.supplier in upto
 
+    def share(self, outlet: int, upto: Offsets) -> Offsets:
+        """The part of an acknowledgement that is for an outlet."""
+        flow = self._own_flows.get(outlet)
+        return upto if flow is None else of_suppliers(upto, [flow.supplier or ""])
+
     def leave(self, upto: Offsets) -> None:
         """Forget the outlets whose flow has ended, once all their events are acknowledged."""
         for outlet, came in list(self.leaving.items()):

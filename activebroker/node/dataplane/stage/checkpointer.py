@@ -51,6 +51,7 @@ RAREST, OFTENEST = 4.0, 0.2  # times the bounds above
 GROUP_TICKS = 2  # that output waits for more of it to share a checkpoint, while input waits
 REST_TICKS = 60  # that output waits for each second of a snapshot, which leaves the filter 6/7
 NEGLIGIBLE = 0.005  # seconds of a snapshot for which output does not wait
+MANY_SOURCES = 64  # beyond which those that come and go share checkpoints
 IN_LINE = 16  # checkpoints of a relay that may wait after the one under way
 # Node, outlet, subscriber, offsets, and whether the outlet's flow has ended.
 Acknowledgement = tuple[str, int, str, Offsets, bool]
@@ -99,6 +100,7 @@ class Checkpointer(Activity):
         self._took = 0.0  # seconds, of the last snapshot
         self._rest = 0  # ticks between two commits
         self._urged = self._outdated = False
+        self._is_soon = False  # see `urge_for_stream`
         self._awaited: Offsets = {}  # inputs for which a user waits, and that are not done yet
         self._hurried = False  # a user waits for the next checkpoint
         self._haste = False  # the subscribers have yet to hear that a user waits
@@ -205,6 +207,14 @@ class Checkpointer(Activity):
         self._uncovered = max(self._uncovered, 1)
         self._urged = True
 
+    def urge_for_stream(self) -> None:
+        """A stream has begun or ended, and its outlet waits for an acknowledgement. A snapshot has
+        the states of all streams, so among many the checkpoint waits a few ticks for others."""
+        if len(self._inlet.sources) <= MANY_SOURCES:
+            self.urge()
+        else:
+            self._uncovered, self._is_soon = max(self._uncovered, 1), True
+
     def commit(self) -> None:
         """The state has changed in a way that recovery cannot repeat: the filter `holds` until the
         directory has it. This is the output commit of Elnozahy et al., "A survey of
@@ -286,6 +296,8 @@ class Checkpointer(Activity):
 
     @property
     def _is_time(self) -> bool:
+        if self._is_soon and self._ticks >= GROUP_TICKS + self._rest:
+            return True
         if self._ticks >= self._rarity * CHECKPOINT_TICKS:
             return True
         return self._uncovered >= max(self._least, self._rarity * CHECKPOINT_BYTES)
@@ -331,10 +343,12 @@ class Checkpointer(Activity):
             self._line.append(checkpoint)
         self.blocks = blocks_of(state)
         self._small = sum(len(e if isinstance(e, bytes) else e.snapshot) for e in state.values())
-        self._haste |= self._leads and bool(self._urged or change or self._uncovered >= self._least)
+        self._haste |= self._leads and bool(
+            self._urged or self._is_soon or change or self._uncovered >= self._least
+        )
         self._uncovered = self._ticks = 0
         self._haste |= self._hurried  # the filter may have made more since
-        self._urged = self._hurried = False
+        self._urged = self._hurried = self._is_soon = False
 
     def state_bytes(self, sizes: Mapping[str, int]) -> int | None:
         """The size of the last state, given those of blocks; None if it keeps no checkpoints."""
@@ -400,7 +414,13 @@ class Checkpointer(Activity):
             for outlet, came in self._inlet.leaving.items()
         }
         told = [
-            (node, outlet, subscriber, last.get(outlet, inputs), outlet in last)
+            (
+                node,
+                outlet,
+                subscriber,
+                last.get(outlet) or self._inlet.share(outlet, inputs),
+                outlet in last,
+            )
             for outlet, (node, subscriber) in self._inlet.sources.items()
             if outlet in last or self._inlet.concerns(outlet, inputs)
         ]

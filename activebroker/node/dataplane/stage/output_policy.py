@@ -60,7 +60,7 @@ class OutputPolicy(Activity):
                 self._outlet.emit(item)
             else:
                 self._outlet.end_stream(item.supplier, item.upto)
-                self._checkpointer.urge()  # the supplier's process waits for it
+                self._checkpointer.urge_for_stream()
 
     def _offsets_of(self, items: Sequence[Item]) -> Iterator[tuple[str, Offset]]:
         """The supplier of each item, and the offset that the outlet will give it."""
