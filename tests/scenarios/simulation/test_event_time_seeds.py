@@ -87,6 +87,7 @@ FOUND = {
     "decisions are not saved before they take effect": 81,
 }
 RESEEDED = {
+    "no supplier is ever idle": 1,
     "a filter recovers during a hand-over below it": 1,
     "a recovered filter decides before its suppliers have resent": 6,
 }

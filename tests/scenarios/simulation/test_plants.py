@@ -159,6 +159,7 @@ LOGS = {
 
 
 RESEEDED = {
+    "the end marker overtakes events that wait for credit": 1,
     "hooks are called while a recovered filter repeats": 11,
     "an update that comes again counts again": 2,
     "a filter goes on before its new parameters are saved": 1,
