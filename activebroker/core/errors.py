@@ -74,6 +74,8 @@ class Cause(StrEnum):
     CONSUMER_AWAY = "consumer_away"  # the subscription's process was cut off from the fabric
     SUPPLIER_AWAY = "supplier_away"  # the supplier's process was
     LETTERS_DROPPED = "letters_dropped"  # the events have failed, and their letters are not kept
+    FILTER_CHANGED = "filter_changed"  # the events met another version than they were sent to
+    TABLE_CHANGED = "table_changed"  # they may meet other rows than before a recovery
     SEVERAL = "several"  # gaps with different causes were merged
     # Requests that are never carried out
     IS_LOG = "is_log"

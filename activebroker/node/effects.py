@@ -304,6 +304,7 @@ class ChangeFilter(Struct, frozen=True):
     known: tuple[str, ...] = ()  # as for `SnapshotStage`
     prepares: bool = False  # only make the new filter: other work drops it again
     saves: bool = True  # the new filter's state has to go into a checkpoint
+    branches: dict[str, tuple[Envelope, Envelope]] = {}  # see `ChangeStage`
 
 
 class StoreBlock(Struct, frozen=True):

@@ -25,6 +25,7 @@ from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.dataplane.plane import FilterChanged, Plane
 from activebroker.node.dataplane.stage.checkpointer import CheckpointState
 from activebroker.node.dataplane.stage.dead_letter_replay import ENDED
+from activebroker.node.dataplane.stage.input_order import SinkOrder
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import StageState
@@ -84,6 +85,7 @@ from activebroker.protocol.orders import (
     ReportOffsets,
     ReportSent,
     ReportStory,
+    ReportUnrepeated,
     SetHorizon,
     SetPredicate,
     SkipEvents,
@@ -96,6 +98,7 @@ from activebroker.protocol.roles import (
     RelayRole,
 )
 from activebroker.protocol.sources import ReportConnector, SourceOrder
+from activebroker.protocol.specs import Offsets
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
 from activebroker.protocol.tables import AwaitInput, SetKeys
@@ -286,6 +289,8 @@ class Orders:
                     self._plane.touch(stage_id)
             case ReportRepeats(stage):
                 return stage in self._plane.outlets and self._plane.outlets[stage].repeats()
+            case ReportUnrepeated(stage):
+                return self._unrepeated(stage)
             case ReportBehind():
                 return self._stages.behind(order)
             case HoldSupplier():
@@ -390,7 +395,7 @@ class Orders:
         subscribers for the output that its checkpoint may bring."""
         waits = stage_id in self.deploying or self._plane.blocks.fetching(("restore", stage_id))
         stage = self._plane.stages.get(stage_id)
-        if stage is not None and stage.spec.spooled and stage.spec.checkpoint is not None:
+        if stage is not None and stage.spec.spooled and self._stages.spooled.has_past(stage):
             self._stages.spooled.when_fed(stage, partial(self._stages.start, stage))
         elif stage is not None and not waits and stage_id not in self._unconnected:
             self._stages.start(stage)
@@ -415,6 +420,14 @@ class Orders:
             stage = self._plane.stages.get(stage_id)  # None if it was taken down
             done(stage is not None and bool(stage.outlet.awaited), None)
 
+    def _unrepeated(self, id: int) -> dict[str, Offsets] | None:
+        if (stage := self._plane.stages.get(id)) is None:
+            return {}
+        self._plane.touch(id)
+        if isinstance(stage.order, SinkOrder):
+            return stage.order.unrepeated(stage.checkpointer.inputs)
+        return stage.changer.unrepeated()
+
     def _change(self, order: ChangeStage, done: Done) -> None:
         if (stage := self._plane.stages.get(order.stage)) is None:
             done(False, None)
@@ -425,7 +438,9 @@ class Orders:
                 done(OTHER_BASE, None)
                 return
         self._changing[order.stage] = done
-        stage.changer.request(order.change, envelope, order.after, order.passed, order.prepares)
+        how = order.after, order.passed, order.prepares
+        change = stage.changer.request(order.change, envelope, *how)
+        change.forgone, change.branches = frozenset(order.forgone), order.branches
         self._plane.touch(order.stage)
 
     def _feed(self, order: FeedLetters, done: Done) -> None:

@@ -254,8 +254,20 @@ class ChangeStage(Request, frozen=True):
     # this flag, which cannot fail, or for `KeepStage`.
     prepares: bool = False
     delta: Delta | None = None  # if `envelope` is only an outline
+    forgone: tuple[str, ...] = ()  # streams whose output the filter need not repeat first
+    # Of an aligned join, by parent: the branch's envelope now, and after the change.
+    branches: dict[str, tuple[Envelope, Envelope]] = {}
 
     answer = bool | str
+
+
+class ReportUnrepeated(Request, frozen=True):
+    """Answer, by subscriber, with the offsets that it has and that a recovered stage has not
+    reached again. A sink answers for its destination, or with None until it has opened that."""
+
+    stage: int
+
+    answer = dict[str, Offsets] | None
 
 
 class KeepStage(Request, frozen=True):
@@ -446,6 +458,7 @@ Order = (
     | TellIdle
     | ReportBehind
     | ReportRepeats
+    | ReportUnrepeated
     | HoldSupplier
     | Warn
     | ChangeStage

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import hashlib
+from collections.abc import Callable
 from dataclasses import astuple
 from fractions import Fraction
 from functools import partial
@@ -13,7 +14,7 @@ import numpy as np
 
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import ChannelTypeConflict, InvalidFilter, suggestion
-from activebroker.events import ANY, EventType
+from activebroker.events import ANY, Batch, EventType
 from activebroker.filters.event_time.key_function import plain_key
 from activebroker.filters.event_time.operator import (
     Added,
@@ -21,8 +22,10 @@ from activebroker.filters.event_time.operator import (
     Evaluation,
     Inputs,
     Operator,
+    Results,
     key_function_of,
 )
+from activebroker.filters.event_time.ordered import COUNTS, Verdicts
 from activebroker.filters.event_time.settings import Span, Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.pickling.identity import is_equal
@@ -128,7 +131,9 @@ class Aggregate(Operator):
 
     def evaluation(self, context: Context) -> Evaluation:
         binding = self._bind(context.inputs)
-        return Aggregation(binding, self._condition(binding, context), context)
+        return Aggregation(
+            binding, self._condition(binding, context.inputs, context.results), context
+        )
 
     def extraction(self, parent: str, type_: EventType, header: bool) -> Extraction:
         if self.where is None:
@@ -218,6 +223,14 @@ class Aggregate(Operator):
         is_built_in = not (folds or key_function_of(self, parent)) and all(e.exact for e in code)
         return Reads([*self._named_fields(parent), self.time_field(parent)], code, is_built_in)
 
+    def __where__(self) -> tuple[object, Callable[[Inputs], Callable[[Batch], Verdicts]]]:
+        def build(inputs: Inputs) -> Callable[[Batch], Verdicts]:
+            if (condition := self._condition(self._bind(inputs), inputs)) is None:
+                return lambda batch: np.full(len(batch), COUNTS, np.uint8)
+            return condition.verdicts
+
+        return self.where, build
+
     def _needs_of_waiting(self, type_: EventType) -> Projection:
         code = [of_function(key.function, type_)] if (key := key_function_of(self, "")) else []
         if self.where is not None and not self._earlier:
@@ -267,12 +280,14 @@ class Aggregate(Operator):
         if self.watermark.idle_timeout is not None:
             check("The options of Aggregate conflict", Feature.PARTIAL, Feature.IDLE_TIMEOUT)
 
-    def _condition(self, binding: BoundAggregate, context: Context) -> Condition | None:
+    def _condition(
+        self, binding: BoundAggregate, inputs: Inputs, results: Results | None = None
+    ) -> Condition | None:
         if self.where is None:
             return None
-        analysis = self._analysis or self.prepared(context.inputs)._analysis
+        analysis = self._analysis or self.prepared(inputs)._analysis
         assert analysis is not None
-        return Condition(self.where, *analysis, binding.type, context.results, self._earlier)
+        return Condition(self.where, *analysis, binding.type, results, self._earlier)
 
 
 class Half(Operator):
@@ -328,7 +343,12 @@ class PartialAggregate(Half):
 
     def evaluation(self, context: Context) -> Evaluation:
         binding = self.whole._bind(context.inputs)
-        return Panes(binding, self.whole._condition(binding, context), context)
+        return Panes(
+            binding, self.whole._condition(binding, context.inputs, context.results), context
+        )
+
+    def __where__(self) -> tuple[object, Callable[[Inputs], Callable[[Batch], Verdicts]]]:
+        return self.whole.__where__()
 
     def layout(self) -> Any:
         return self.key_fields(""), self.whole.layout()

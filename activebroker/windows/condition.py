@@ -13,7 +13,14 @@ from activebroker.core.errors import FieldNotSent, InvalidFilter, InvalidOption,
 from activebroker.events import Batch, Event, EventType
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.operator import Results
-from activebroker.filters.event_time.ordered import Ordered
+from activebroker.filters.event_time.ordered import (
+    COUNTS,
+    EARLIER,
+    SKIPPED,
+    UNDECIDED,
+    Ordered,
+    Verdicts,
+)
 from activebroker.filters.event_time.timescale import Mask
 from activebroker.filters.filter import FunctionFilter, truth
 from activebroker.filters.shipping.analysis import analyse
@@ -129,16 +136,29 @@ class Condition:
     def select(self, events: Ordered) -> Ints | None:
         """The indices of the events that count; None if all do. Those that raise are lost."""
         errors: dict[int, BaseException] = {}  # by the row counted through all batches
-        masks, start = [], 0
+        masks, start, verdicts, test = [], 0, events.verdicts, self
+        if verdicts is not None and EARLIER in verdicts:
+            test = self._earlier or self
         for batch in events.batches:
-            masks.append(self.mask(batch, start, errors))
+            masks.append(test.mask(batch, start, errors))
             start += len(batch)
         if errors and self._results is not None:
             rows = np.arange(len(events)) if events.order is None else events.order
             for index in np.flatnonzero(np.isin(rows, list(errors))).tolist():
-                self._results.lose(errors[int(rows[index])], events, index)
-        chosen = events.arrange(masks).nonzero()[0]
+                if verdicts is None or verdicts[index] not in (COUNTS, SKIPPED):
+                    self._results.lose(errors[int(rows[index])], events, index)
+        counts = events.arrange(masks)
+        if verdicts is not None:
+            counts = (counts & (verdicts != SKIPPED)) | (verdicts == COUNTS)
+        chosen = counts.nonzero()[0]
         return None if len(chosen) == len(events) else chosen
+
+    def verdicts(self, batch: Batch) -> Verdicts:
+        """Decide on events that wait during an upgrade. Those that raise are left undecided."""
+        errors: dict[int, BaseException] = {}
+        found = np.where(self.mask(batch, 0, errors), COUNTS, SKIPPED).astype(np.uint8)
+        found[list(errors)] = UNDECIDED
+        return found
 
     def mask(self, batch: Batch, start: int, errors: dict[int, BaseException]) -> Mask:
         """The rows that count. Those that raise are added to `errors`, numbered from `start`."""

@@ -12,7 +12,7 @@ from activebroker.core.errors import EventRefused, error_line
 from activebroker.events import EventType, piecewise, sketch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.operator import Context, Results
-from activebroker.filters.event_time.ordered import Ordered
+from activebroker.filters.event_time.ordered import SKIPPED, Ordered
 from activebroker.filters.event_time.timescale import Mask, Time, TimeScale
 from activebroker.filters.state.parts import parts_in, snapshot_of
 from activebroker.windows.condition import Condition
@@ -112,6 +112,8 @@ class Reader:
 
     def read(self, events: Ordered) -> Iterator[Rows]:
         chosen = None if self._condition is None else self._condition.select(events)
+        if self._condition is None and events.verdicts is not None:
+            chosen = np.flatnonzero(events.verdicts != SKIPPED)
         low, high = self._reach
         if events.times[0] < low or events.times[-1] > high:
             chosen = self._within_reach(events, chosen)

@@ -191,8 +191,9 @@ class ReplyValidator:
         )
         _require(all(0 <= each < LARGEST for each in counts), "a wrong count")
         _require(all(0 <= (each or 0) < math.inf for each in seconds), "a wrong timeout")
-        for name in (told.holder, *told.ahead, *told.suppliers, *told.fast_clocks):
+        for name in (told.holder, *told.ahead, *told.suppliers, *told.fast_clocks, *told.unwanted):
             _name(name)
+        _require(all(0 <= a <= b < LARGEST for a, b in told.unwanted.values()), "a wrong range")
         return replace(told, watermark=shortened(told.watermark))
 
 

@@ -119,8 +119,26 @@ def check_upgrade(context: Context, channel: Derived, envelope: Envelope) -> Non
         _refuse(channel, "has yet to complete its last upgrade", Feature.UPGRADE, behind)
 
 
+def repeating(context: Context, channel: Derived) -> Change[list[str]]:
+    """The absent devices that have to repeat output from a broker's last checkpoint on."""
+    last, away = channel.checkpoint, channel.recovery.unmoved
+    if last is None or not away or channel.recovers or can_leave(channel):
+        return []
+    made = last.outputs | {each.supplier: each.upto for each in last.saved}
+    had = yield from received(context, inlets := channel.wanting)
+    return [
+        name
+        for inlet in inlets
+        for name, at in of_suppliers(had[inlet.id], away).items()
+        if at > made.get(name, NOWHERE) and _is_current(channel.root, name, had[inlet.id])
+        if at > channel.subscribers.get(inlet.subscriber, {}).get(name, NOWHERE)
+    ]
+
+
 def deployed(context: Context, channel: Derived) -> None:
     """Devices that have missed an upgrade may have it now."""
+    if unmoved := channel.recovery.unmoved:
+        channel.recovery.unmoved = tuple(sorted({*unmoved} & {*absent(context, channel)}))
     if behind := channel.recovery.behind:
         channel.recovery.behind = tuple(sorted({*behind} & {*absent(context, channel)}))
         context.recorder.update(channel)

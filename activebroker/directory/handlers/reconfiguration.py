@@ -11,7 +11,7 @@ any of them takes it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import reduce
+from functools import partial, reduce
 
 from msgspec import structs
 
@@ -28,6 +28,7 @@ from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers import offers
+from activebroker.directory.handlers.repetition import await_repetition
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.table_references import check_tables, forget_unread
 from activebroker.directory.handlers.upgrades import (
@@ -111,6 +112,10 @@ def reconfigure(
     if body.envelope.table != channel.envelope.table:
         raise InvalidFilter(f"Channel {channel.name!r}: a table cannot be changed. Make a new one.")
     check_tables(context, body.envelope)
+    if not (upgrades and upgrades.is_dormant(channel)):
+        wait = await_repetition(context, wiring.pushdown, channel, body.envelope, body.patience)
+        if (failure := (yield from wait)) is not None:
+            raise _error(body, failure)
     forget_unread(context, channel)
     failure_reports.watch(context, channel, body.node)
     heads = entry.branches or [entry]
@@ -262,7 +267,7 @@ def _change(
             )
             if None not in sent:
                 orders = _orders(
-                    channel, change, feeds, [e for e in sent if e is not None], widened
+                    channel, change, feeds, [e for e in sent if e is not None], widened, body
                 )
                 upgrades = body.upgrades and not isinstance(channel, JoinBranch)
                 step = _upgrade_stages if upgrades else _change_stages
@@ -314,6 +319,7 @@ def _orders(
     feeds: list[tuple[Outlet, list[Flow]]],
     sent: list[Offsets],
     widened: dict[int, Offsets],
+    body: Reconfigure,
 ) -> Orders:
     """What lets the stages change, each after what it was `sent`."""
     after: dict[int, dict[int, Offsets]] = {id: {} for id in channel.stages}
@@ -323,8 +329,12 @@ def _orders(
             stage_id = flow.inlet.id
             after[stage_id][outlet.id] = upto
             passed[stage_id] = later(passed[stage_id], widened[outlet.id])
+    order = partial(ChangeStage, forgone=channel.recovery.forgone)
+    if channel.aligns and channel is channel.whole.entry:
+        pairs = zip(channel.branches, body.branches, strict=False)
+        order = partial(order, branches={name: (e.envelope, new) for e, (name, new) in pairs})
     return [
-        (stage.node, ChangeStage(id, change.id, change.envelope, after[id], passed[id]))
+        (stage.node, order(id, change.id, change.envelope, after[id], passed[id]))
         for id, stage in channel.stages.items()
     ]
 

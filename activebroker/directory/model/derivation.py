@@ -59,6 +59,8 @@ class Recovery:
     horizon: Horizon = field(default_factory=Horizon)  # of a filter with intercept hooks
     repeats: bool = False  # its filter is aligned, was recovered, and has not been reviewed since
     delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
+    restarted: float = 0.0  # when it was last recovered
+    forgone: tuple[str, ...] = ()  # streams whose repetition its next change does not wait for
     awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again
     # By inlet, the subscriptions that were lost with their processes: where each had begun.
     away: dict[int, Had] = field(default_factory=dict)
@@ -72,6 +74,7 @@ class Recovery:
     # Of a filter at devices; see `engine/device_filters.py`.
     generation: int = 0  # tells its checkpoints from those of earlier filters and earlier stays
     moved_as: Envelope | None = None  # the version that has made `start`, before it came to them
+    unmoved: tuple[str, ...] = ()  # those that have been away since it came to them
     behind: tuple[str, ...] = ()  # those that have missed an upgrade
     expected: tuple[int, ...] = ()  # the subscriptions from before a restart, while they have time
 

@@ -34,7 +34,7 @@ def stage_spec(
         *how,
         made.role,
         InputSpec(
-            sequenced=_began_sequenced(made.parent),
+            sequenced=began_sequenced(made.parent),
             derived=isinstance(made.parent, Derived),
             gated=made.definition.gated,
             suppliers=announced_to(made) if made.aligns else {},
@@ -44,7 +44,7 @@ def stage_spec(
             varies=isinstance(made, Sink) and replay_varies(made.parent),
         ),
         stream=stage.stream,
-        sequenced=_began_sequenced(made),
+        sequenced=began_sequenced(made),
         horizon=made.recovery.horizon,
         restored=made.definition.restored,
         durable=made.recovery.durable,
@@ -52,9 +52,9 @@ def stage_spec(
     )
 
 
-def _began_sequenced(channel: Channel) -> bool:
+def began_sequenced(channel: Channel) -> bool:
     """Whether a channel was `sequenced` before any upgrade, of its own filter or of one above."""
     if isinstance(channel, Root | Log):
         return channel.sequenced
     began = channel.envelope.in_step or channel.envelope.lineage.began_in_step
-    return began and _began_sequenced(channel.parent)
+    return began and began_sequenced(channel.parent)

@@ -208,6 +208,7 @@ class CheckpointStore:
         )  # else each stage is on its own from now on
         self.forget(channel.name)
         self._graph.relocate(channel, SUPPLIER)
+        channel.recovery.unmoved = tuple(device_filters.absent(self._context, channel))
         self._context.recorder.checkpoint(channel)
         parent = channel.parent
         retained_at = [*parent.outlets.values(), *self._graph.retaining(parent, channel.name)]

@@ -168,6 +168,7 @@ class Restart:
         if isinstance(made, Derived):
             made.recovery.fenced = max((made.recovery.fenced, *outlets))
             made.recovery.repeats = made.merges
+            made.recovery.restarted = self._context.now
             if made.shared is not None:
                 made.shared.remove(outlets)
         inlets = made.wanting

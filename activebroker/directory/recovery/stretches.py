@@ -8,10 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from activebroker.core.errors import Cause
 from activebroker.core.timeouts import UNREPEATED_VERSIONS_TIMEOUT
+from activebroker.directory.engine import gaps
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.cursors import source_positions
+from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Derived, inputs_of
 from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.output_progress import unrepeated
 from activebroker.directory.model.roles import Keeper
 from activebroker.directory.model.streams import suppliers_of
 from activebroker.protocol.specs import NOWHERE, Offset
@@ -74,13 +79,25 @@ def expire(context: Context, keeper: Keeper) -> None:
         if not (runs and recovery.fenced and recovery.stretches) or reader.root.left:
             recovery.unsupplied = {}
             continue
-        there = suppliers_of(reader)
-        gone = (supplier for supplier in recovery.stretches if supplier not in there)
+        there, paused = suppliers_of(reader), source_positions(context, upstream(reader))
+        record = recovery.stretches.items()
+        gone = (n for n, known in record if n not in there and known[-1].upto[0] not in paused)
         recovery.unsupplied = {name: recovery.unsupplied.get(name, now) for name in gone}
         for supplier, since in recovery.unsupplied.items():
             if now > since + UNREPEATED_VERSIONS_TIMEOUT:
-                del recovery.stretches[supplier]
+                _give_up(context, reader, recovery.stretches.pop(supplier)[-1])
                 context.recorder.stretches(reader, supplier)
+
+
+def _give_up(context: Context, reader: Derived, last: Stretch) -> None:
+    """Report that a supplier's events would see other rows, if their results have left."""
+    if reader.prefix + last.supplier in unrepeated(context.graph, reader):
+        _, first = max(inputs_of(reader).get(last.supplier, NOWHERE), (last.upto[0], 0))
+        span = first * reader.parent.sequenced, last.upto[1] - 1 if reader.sequenced else None
+        for repeated in (False,) if reader.sequenced else (False, True):
+            gaps.report(
+                context, reader, Cause.TABLE_CHANGED, last.supplier, *span, repeated=repeated
+            )
 
 
 def floor(graph: Graph, keeper: Keeper) -> int:

@@ -8,7 +8,7 @@ update with its offsets, and at that *point* the cap rises.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -18,7 +18,7 @@ from activebroker.protocol.specs import NOWHERE, Member, Offset, Offsets
 from activebroker.protocol.tables import KeysSet, SetKeys
 
 LINGER = 10.0  # seconds for which a point is kept at least: a source may read its events again
-MOST_POINTS = 1024  # of an outlet; without its point, an event only sees a newer version
+MOST_POINTS = 1024  # of an outlet; it then has no keys until half of them are settled
 RETRY = 1.0  # seconds
 
 
@@ -32,7 +32,8 @@ class Point(NamedTuple):
 class Cap:
     supplier: str | None  # None at a filter or log
     version: int | None = None  # after the last point; None: the outlet has no keys
-    points: deque[Point] = field(default_factory=lambda: deque(maxlen=MOST_POINTS))
+    points: deque[Point] = field(default_factory=deque)
+    is_lost: bool = False  # its node has left, and a relay still has its events
 
     def steps(self, stream: str, end: Offset) -> list[tuple[Offset, int]]:
         """Offsets up to `end`, each with the newest version for the events before it."""
@@ -61,9 +62,10 @@ class Holder:
         """Cap these outlets, which come with their suppliers, so that they can be given keys."""
         for id, supplier in outlets.items():
             cap = self.caps.get(id) or self.caps.setdefault(id, Cap(supplier, newest))
-            if cap.version is None and now >= self._retry_at:
+            if cap.version is None and now >= self._retry_at and 2 * len(cap.points) < MOST_POINTS:
                 cap.version = newest
-        self.outlets = tuple(id for id in outlets if self.caps[id].version is not None)
+        capped = (id for id in outlets if self.caps[id].version is not None)
+        self.outlets = tuple(id for id in capped if len(self.caps[id].points) < MOST_POINTS)
         self.caps = {
             id: cap
             for id, cap in self.caps.items()
@@ -116,9 +118,12 @@ class Holder:
                 points.append(Point(upto, before, now + LINGER))
         self._told = tuple(id for id in order.outlets if id in answer.offsets), order.readers
 
-    def lose(self, now: float) -> None:
+    def lose(self, now: float, relayed: Collection[int] = ()) -> None:
         """Its node has left. Events that it has sent may still wait for their readers."""
         for id, cap in list(self.caps.items()):
+            cap.is_lost = id in relayed
+            if cap.is_lost:
+                continue
             cap.version = None
             if not cap.points or cap.points[-1].expires <= now:
                 del self.caps[id]

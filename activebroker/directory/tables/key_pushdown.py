@@ -73,6 +73,8 @@ class KeyPushdown:
             if reader is not None and (target := self._target_of(keeper, reader)) is not None:
                 least = target.readers[_id(reader)]
                 for cap in (*target.caps.get(supplier_in(stream), ()), *target.caps.get(None, ())):
+                    if cap.is_lost and reader.parent.outlet(supplier_in(stream)):
+                        continue  # the name has opened again, so the relay has ended
                     for upto, version in cap.steps(stream, end):
                         if upto > after or upto == end:
                             limits.setdefault(upto, []).append((name, max(version, least)))
@@ -87,7 +89,8 @@ class KeyPushdown:
         """A node that is yet to get the keys of a version. One that has failed to answer counts
         only if `strict`."""
         for holder in self._holders(keeper):
-            versions = (cap.version for cap in holder.caps.values() if cap.version is not None)
+            caps = (cap for cap in holder.caps.values() if not cap.is_lost)
+            versions = (cap.version for cap in caps if cap.version is not None)
             if min(versions, default=version) < version and (strict or not holder.has_failed):
                 return holder.member.name
         return ""
@@ -154,7 +157,7 @@ class KeyPushdown:
         target.caps = {}
         for (node, incarnation), holder in list(target.holders.items()):
             if node not in context.members or context.members[node].incarnation != incarnation:
-                holder.lose(now)
+                holder.lose(now, {each.own.id for each in self._graph.relays_of(channel)})
             elif not holder.is_asked:
                 holder.aim(outlets.get(node, {}), keeper.head.version, now)
                 if order := holder.order(keeper.name, feed, target.readers, now):

@@ -17,11 +17,13 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import (
     ActiveBrokerError,
+    Cause,
     Closed,
     DeadlineExceeded,
     FilterWarning,
     LogUnavailable,
     MoveFailed,
+    ReconfigurationFailed,
     UnknownPlace,
     Unreachable,
     check_text,
@@ -321,7 +323,16 @@ class Membership:
         if old is not None and old.digests is not None:
             new, delta = difference(body.envelope, old.envelope.signature, old.digests)
             sent = structs.replace(body, envelope=new, delta=delta)
-        self._request(body, (3 + 4 * len(body.branches)) * body.patience + REQUEST_TIMEOUT, sent)
+        timeout = (4 + 4 * len(body.branches)) * body.patience + REQUEST_TIMEOUT
+        until = time.monotonic() + body.patience
+        while True:
+            try:
+                self._request(body, timeout, sent)
+                return
+            except ReconfigurationFailed as error:
+                if error.cause != Cause.HELD_UP or time.monotonic() + LOOK_UP > until:
+                    raise
+            time.sleep(LOOK_UP)  # a recovery needs events of a supplier that may be on its way
 
     def register(self, type: EventType) -> None:
         """Let events of this type come as instances of its class."""

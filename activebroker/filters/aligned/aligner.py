@@ -8,7 +8,7 @@ depends neither on batches nor on arrival. `event_time/alignment.py` says who co
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any
@@ -64,6 +64,7 @@ class Merge(msgspec.Struct):
     released: int = 0
     last: Position | None = None  # of the events that were released, if cuts are recorded
     guard: ClockGuard | msgspec.UnsetType = msgspec.UNSET
+    unwanted: dict[str, tuple[int, int]] | msgspec.UnsetType = msgspec.UNSET  # see `Standing`
 
 
 class Saved(msgspec.Struct, array_like=True):
@@ -488,12 +489,12 @@ class Aligner:
         self._later.restore(*saved.later)
         self._find_placeholders()
 
-    def succeed(self, old: Aligner) -> None:
+    def succeed(self, old: Aligner, revise: Callable[[Run], Run] | None = None) -> None:
         """Continue where the aligner of the version before is."""
         self.merge = decoding.decode(msgspec.msgpack.encode(old.merge), type=Merge)
-        self.parked = list(old.parked)
-        self._waiting.copy(old._waiting)
-        self._later.copy(old._later)
+        self.parked = list(map(revise, old.parked) if revise else old.parked)
+        self._waiting.copy(old._waiting, revise)
+        self._later.copy(old._later, revise)
         self._find_placeholders()
 
     def close(self) -> None:

@@ -3,6 +3,8 @@ are tombstones."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -13,9 +15,9 @@ from activebroker.events import Batch
 from activebroker.filters.aligned.aligner import Released
 from activebroker.filters.aligned.evaluator import Evaluator, inputs_of, operator_of
 from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Timing
-from activebroker.filters.aligned.waiting import TIMELESS
+from activebroker.filters.aligned.waiting import TIMELESS, Run
 from activebroker.filters.event_time.absent_fields import AbsentFields
-from activebroker.filters.event_time.ordered import Ordered
+from activebroker.filters.event_time.ordered import Ordered, Verdicts
 from activebroker.filters.event_time.timescale import Time, values_of
 from activebroker.filters.runners.fast_paths import sketch_of
 from activebroker.filters.runners.late_events import LateEvents
@@ -63,6 +65,24 @@ class OperatorRunner(AlignedRunner):
         super().succeed(old, migration)
         self._absent.saw_all = False
 
+    def note_unwanted(self, versions: Mapping[str, tuple[Envelope, Envelope]]) -> None:
+        if operator_of(self.payload).__where__() is None:
+            super().note_unwanted(versions)
+
+    def _revision(self, old: AlignedRunner) -> Callable[[Run], Run] | None:
+        """The `where` under which events have come decides on them."""
+        before, after = (operator_of(each._payload).__where__() for each in (old, self))
+        if before is None or after is None or before[0] == after[0]:
+            return None
+        judge = before[1](inputs_of(old._payload))
+
+        def revise(run: Run) -> Run:
+            if run.batch is None or run.verdicts is not None:
+                return run
+            return replace(run, verdicts=judge(old.parents.apart(run.batch)[1]))
+
+        return revise
+
     def report_absent(self, result: RunResult, has_results: bool, ended: bool = False) -> None:
         """Report the fields that no event has."""
         for error in self._absent.errors(has_results, ended):
@@ -74,9 +94,10 @@ class OperatorRunner(AlignedRunner):
         numbers = np.arange(released.first, released.first + len(keys))
         batches = [run.batch for run in runs if run.batch is not None]
         behind = released.behind is not None and keys[0] < released.behind
+        verdicts = _verdicts(released)
         deletes = any(batch.tombstones is not None for batch in batches)
         if not (behind or deletes) and released.marks is None and len(batches) == len(runs):
-            return self._ordered(batches, released.order, keys, numbers)
+            return self._ordered(batches, released.order, keys, numbers, verdicts)
         bad = keys < released.behind if behind else np.zeros(len(keys), np.bool_)
         bad = bad if released.marks is None else bad | (released.marks != 0)
         order = np.arange(len(keys)) if released.order is None else released.order
@@ -105,18 +126,21 @@ class OperatorRunner(AlignedRunner):
             return None
         kept = good[order]
         rows = (np.cumsum(good) - 1)[order[kept]]
-        return self._ordered(batches, rows, keys[kept], numbers[kept])
+        verdicts = None if verdicts is None else verdicts[kept]
+        return self._ordered(batches, rows, keys[kept], numbers[kept], verdicts)
 
     def refuse(self, batch: Batch, result: RunResult) -> None:
         """Dead letters stay that."""
         for row, seq in enumerate(batch.seqs.tolist()):
             self._fail(result, LateEvent(NOT_REPLAYED), batch.supplier, seq, sketch_of(batch, row))
 
-    def _ordered(self, batches: list[Batch], order: Any, times: Any, numbers: Any) -> Ordered:
+    def _ordered(
+        self, batches: list[Batch], order: Any, times: Any, numbers: Any, verdicts: Verdicts | None
+    ) -> Ordered:
         parents, own = zip(*map(self.parents.apart, batches), strict=True)
         for parent, batch in zip(parents, own, strict=True):
             self._absent.see(parent, batch)
-        return Ordered(list(own), list(parents), order, times, numbers)
+        return Ordered(list(own), list(parents), order, times, numbers, verdicts)
 
     def _lose(self, released: Released, index: int, batch: Batch, row: int) -> None:
         timing, seq = self.timing, int(batch.seqs[row])
@@ -148,6 +172,16 @@ class OperatorRunner(AlignedRunner):
             return why, sketch_of(batch, row)
 
         self._late.add(self.result, batch.supplier, seq, describe)
+
+
+def _verdicts(released: Released) -> Verdicts | None:
+    """The verdicts of the rows in their merged order; None if no row has one."""
+    runs = released.runs
+    if all(run.verdicts is None for run in runs):
+        return None
+    parts = [np.zeros(len(e.keys), np.uint8) if e.verdicts is None else e.verdicts for e in runs]
+    found: Verdicts = np.concatenate(parts)
+    return found if released.order is None else found[released.order]
 
 
 class EvaluationConsumer:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, MutableMapping, Sequence
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from operator import attrgetter
 from typing import Any, Protocol
 
 import msgspec
+import numpy as np
 
 from activebroker.core import decoding
 from activebroker.core.combinations import Feature, check
@@ -17,7 +19,7 @@ from activebroker.events.small_batch import Ints
 from activebroker.filters.aligned.aligner import Aligner, Released, Saved
 from activebroker.filters.aligned.clock_guard import Clock
 from activebroker.filters.aligned.cuts import MergeCut
-from activebroker.filters.aligned.waiting import Waiting
+from activebroker.filters.aligned.waiting import Run, Waiting
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.event_time.progress import is_progress, time_in
 from activebroker.filters.event_time.settings import Watermark
@@ -365,6 +367,7 @@ class AlignedRunner(FilterRunner):
             all_idle=all_idle,
             pending=bool(pending),
             silent=tuple(self._silent),
+            unwanted=self._take_unwanted(),
             before=before,
             released=self._released(),
         )
@@ -431,6 +434,34 @@ class AlignedRunner(FilterRunner):
             lane.aligner.restore(stored.aligner)
             lane.consumer.restore(stored.consumer)
 
+    def note_unwanted(self, versions: Mapping[str, tuple[Envelope, Envelope]]) -> None:
+        """After a change, find the waiting events whose results it may cost. `versions` are the
+        envelopes that select each parent's events, before and after."""
+        selection = attrgetter("predicate", "any_of")
+        versions = {n: e for n, e in versions.items() if selection(e[0]) != selection(e[1])}
+        for aligner in (lane.aligner for lane in self._lanes.values() if versions):
+            found = dict(aligner.merge.unwanted or {})
+            for batch in aligner.batches():
+                parent, own = self.parents.apart(batch)
+                if parent not in versions or (new := self.select(versions[parent][1], own)) is None:
+                    continue
+                old = self.select(versions[parent][0], own) if parent else None
+                rows = np.setdiff1d(np.arange(len(own)) if old is None else old, new)
+                if seqs := [*own.seqs[rows].tolist(), *found.get(batch.supplier, ())]:
+                    found[batch.supplier] = min(seqs), max(seqs)
+            aligner.merge.unwanted = found or msgspec.UNSET
+
+    def _take_unwanted(self) -> dict[str, tuple[int, int]]:
+        found: dict[str, tuple[int, int]] = {}
+        for merge in (lane.aligner.merge for lane in self._lanes.values()):
+            found |= merge.unwanted or {}
+            merge.unwanted = msgspec.UNSET
+        return found
+
+    def _revision(self, old: AlignedRunner) -> Callable[[Run], Run] | None:
+        """What the version before notes on each run that waits, if anything."""
+        return None
+
     def succeed(self, old: FilterRunner, migration: Migration) -> None:
         self._units.saw_start = False
         if not isinstance(old, AlignedRunner):
@@ -442,10 +473,11 @@ class AlignedRunner(FilterRunner):
                 Feature.UPGRADE,
                 Feature.OTHER_TIME,
             )
+        revise = self._revision(old)
         for name, before in old._lanes.items():
             lane = self._lane(name)
             lane.stream, lane.frozen = before.stream, before.frozen
-            lane.aligner.succeed(before.aligner)
+            lane.aligner.succeed(before.aligner, revise)
             if self.timing.max_lead is None:
                 lane.aligner.merge.guard = msgspec.UNSET
             lane.consumer.succeed(before.consumer, migration)

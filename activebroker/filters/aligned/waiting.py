@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Callable, Iterator, MutableMapping
 from dataclasses import dataclass, replace
 from itertools import count, groupby
 from typing import Any
@@ -20,6 +20,7 @@ import numpy.typing as npt
 from activebroker.core import decoding
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch, TypeDescription, TypeRegistry, describe, dump, load
+from activebroker.filters.event_time.ordered import Verdicts
 from activebroker.filters.event_time.timescale import Time, Times
 from activebroker.filters.state.blocks import BLOCK_BYTES, FETCHING, WRITING
 
@@ -48,6 +49,7 @@ class Run:
     keys: Times
     batch: Batch | None = None
     marks: Marks | None = None  # None if no event has any
+    verdicts: Verdicts | None = None  # if it has waited during an upgrade
 
     @property
     def place(self) -> Place:
@@ -64,7 +66,8 @@ class Run:
     def part(self, first: int, end: int) -> Run:
         batch = None if self.batch is None else self.batch.slice(first, end - first)
         marks = None if self.marks is None else self.marks[first:end]
-        return replace(self, keys=self.keys[first:end], batch=batch, marks=marks)
+        verdicts = None if self.verdicts is None else self.verdicts[first:end]
+        return replace(self, keys=self.keys[first:end], batch=batch, marks=marks, verdicts=verdicts)
 
 
 class Packed(msgspec.Struct, frozen=True, array_like=True):
@@ -72,6 +75,7 @@ class Packed(msgspec.Struct, frozen=True, array_like=True):
 
     types: list[TypeDescription]
     runs: list[tuple[str, int, bytes, int, bytes, bytes]]
+    verdicts: dict[int, bytes] = {}  # by the index of a run; left out if there are none
 
 
 class Shelved(msgspec.Struct, array_like=True):
@@ -180,11 +184,14 @@ class Waiting:
             data, each.data = each.data or FETCHING.get()(each.saved), b""
             self._put(each, data)
 
-    def copy(self, other: Waiting) -> None:
-        """Have what another one has."""
+    def copy(self, other: Waiting, revise: Callable[[Run], Run] | None = None) -> None:
+        """Have what another one has, or what `revise` makes of each run."""
         for _, each in other._heap:
             if isinstance(each, Run):
-                self.add(each)
+                self.add(revise(each) if revise else each)
+            elif revise:
+                runs = list(map(revise, other.unpack(other._table[each.name])))
+                self._put(msgspec.structs.replace(each, saved=""), self.pack(runs))
             else:
                 self._put(msgspec.structs.replace(each), other._table[each.name])
 
@@ -197,18 +204,22 @@ class Waiting:
                 type_, data = types.setdefault(run.batch.type, len(types)), bytes(*dump(run.batch))
             marks = b"" if run.marks is None else run.marks.tobytes()
             rows.append((run.supplier, run.number, run.keys.tobytes(), type_, data, marks))
-        return msgspec.msgpack.encode(Packed(list(map(describe, types)), rows))
+        verdicts = {n: e.verdicts.tobytes() for n, e in enumerate(runs) if e.verdicts is not None}
+        packed = list(map(describe, types)), rows
+        return msgspec.msgpack.encode(Packed(*packed, verdicts) if verdicts else packed)
 
     def unpack(self, data: bytes) -> Iterator[Run]:
         packed = decoding.decode(data, type=Packed)
         types = list(map(self._types.resolve, packed.types))
-        for supplier, number, keys, type_, batch, marks in packed.runs:
+        for index, (supplier, number, keys, type_, batch, marks) in enumerate(packed.runs):
+            verdicts = packed.verdicts.get(index)
             yield Run(
                 supplier,
                 number,
                 np.frombuffer(keys, self._dtype),
                 load(types[type_], supplier_in(supplier), [batch]) if batch else None,
                 np.frombuffer(marks, np.uint8) if marks else None,
+                np.frombuffer(verdicts, np.uint8) if verdicts else None,
             )
 
     def _put(self, block: Shelved, data: bytes) -> None:

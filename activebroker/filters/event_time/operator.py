@@ -13,12 +13,12 @@ from typing import Any, ClassVar, Protocol
 import pyarrow as pa
 
 from activebroker.core.errors import InvalidFilter, suggestion
-from activebroker.events import Event, EventType
+from activebroker.events import Batch, Event, EventType
 from activebroker.events.columns.generic import annotation_name
 from activebroker.events.paths import path_of
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.key_function import KeyFunction, stored_key
-from activebroker.filters.event_time.ordered import Ordered
+from activebroker.filters.event_time.ordered import Ordered, Verdicts
 from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.filters.filter import FIFOFilter
@@ -162,6 +162,10 @@ class Operator(FIFOFilter[Any]):
 
     def __max_jump_above__(self) -> Span | None:
         """The `max_jump` of the half at the suppliers, if this is the half that merges."""
+        return None
+
+    def __where__(self) -> tuple[object, Callable[[Inputs], Callable[[Batch], Verdicts]]] | None:
+        """If a condition alone chooses its events: that condition, and what builds its test."""
         return None
 
     def _state_owners(self) -> tuple[str, ...]:

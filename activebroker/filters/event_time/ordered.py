@@ -16,6 +16,10 @@ from activebroker.events.batch import int_column
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.timescale import Times
 
+# What the `where` of an earlier version has decided of an event. `EARLIER`: it has yet to decide.
+UNDECIDED, COUNTS, SKIPPED, EARLIER = range(4)
+Verdicts = npt.NDArray[np.uint8]
+
 
 @dataclass
 class Ordered:
@@ -30,6 +34,7 @@ class Ordered:
     order: Ints | None  # by index, the row counted through all batches; None if that is the index
     times: Times  # by index
     numbers: Ints  # by index: the place in the whole stream, which other key groups share
+    verdicts: Verdicts | None = None  # by index, if some events came before an upgrade
 
     def __len__(self) -> int:
         return len(self.times)

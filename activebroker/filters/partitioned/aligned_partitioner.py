@@ -68,6 +68,10 @@ class Timed(msgspec.Struct, array_like=True):
     first: int  # the number of the event with place 0
     times: bytes  # of the parcel's events, by row
     watermark: Time | None
+    version: int | None = (
+        None  # of the filter at the partitioner, which is upgraded after the groups
+    )
+    verdicts: bytes = b""  # by row
 
 
 class AlignedPartitioner(AlignedRunner):
@@ -179,11 +183,13 @@ class OperatorCutter(RoundCutter):
                 groups.append(self._groups_of(batches[-1], parent))
         common, parcels = replace(common, last=(0, self._published)), []
         for pieces, rows, padding in shares_of(batches, groups, self._runner.part.groups):
-            at = times = b""
+            at = times = verdicts = b""
             if events is not None:
                 at = packed_places(events.numbers[own := indices[rows]] - first)
                 times = events.times[own].tobytes()
-            timed = msgspec.msgpack.encode(Timed(first, times, self._watermark))
+                verdicts = b"" if events.verdicts is None else events.verdicts[own].tobytes()
+            version = self._runner._envelope.lineage.number
+            timed = msgspec.msgpack.encode(Timed(first, times, self._watermark, version, verdicts))
             parcels.append(replace(common, pieces=pieces, places=at, newest=timed, padding=padding))
         self._runner.report_absent(result, has_results=False)
         return list(enumerate(parcels))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 
@@ -15,7 +15,7 @@ from activebroker.filters.aligned.operator_runner import (
     NOT_REPLAYED,
     check_successor,
 )
-from activebroker.filters.event_time.ordered import Ordered
+from activebroker.filters.event_time.ordered import EARLIER, UNDECIDED, Ordered
 from activebroker.filters.partitioned.aligned_partitioner import Timed
 from activebroker.filters.partitioned.key_group import RowGroup
 from activebroker.filters.partitioned.parcels import (
@@ -31,6 +31,8 @@ from activebroker.filters.runners.join_runner import Parents
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.runner import SHARED, FilterRunner
+from activebroker.filters.shipping.payload import Payload
+from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.blocks import of_stream
 from activebroker.filters.state.format import dumps, loads
 
@@ -39,6 +41,13 @@ class OperatorGroup(RowGroup):
     """Evaluates an operator for the keys of one group."""
 
     _result: RunResult
+    _version = 0
+
+    @classmethod
+    def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
+        group = super().of(payload, envelope, channel)
+        group._version = envelope.lineage.number
+        return group
 
     @cached_property
     def _evaluator(self) -> Evaluator:
@@ -85,12 +94,17 @@ class OperatorGroup(RowGroup):
         evaluator.published = parcel.last[1]
         if batches:
             places, times, order = places_of(parcel), np.frombuffer(timed.times, self._dtype), None
+            verdicts = np.frombuffer(timed.verdicts, np.uint8) if timed.verdicts else None
+            if timed.version is not None and timed.version < self._version:
+                given = np.zeros(len(times), np.uint8) if verdicts is None else verdicts
+                verdicts = np.where(given == UNDECIDED, np.uint8(EARLIER), given)
             if (places[1:] < places[:-1]).any():
                 order = np.argsort(places, kind="stable")
                 places, times = places[order], times[order]
+                verdicts = None if verdicts is None else verdicts[order]
             parents, own = zip(*map(self._parents.apart, batches), strict=True)
             numbers = places + timed.first
-            evaluator.process(Ordered(list(own), list(parents), order, times, numbers))
+            evaluator.process(Ordered(list(own), list(parents), order, times, numbers, verdicts))
         if timed.watermark is not None:
             evaluator.evaluation.advance(timed.watermark)
         return self._output(parcel.round)

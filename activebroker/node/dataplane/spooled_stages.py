@@ -12,25 +12,29 @@ their predicate is all they do. A checkpoint goes three steps, of which most nee
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec.structs import replace
 
+from activebroker.core.errors import Cause
 from activebroker.core.timeouts import SUBSCRIBER_RETURN_TIMEOUT
+from activebroker.filters import Envelope
 from activebroker.matching import COUNTED
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.subscribers import Subscriber
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.state_transfer import BlockHolds
 from activebroker.node.effects import ChangeFilter, SetTimer, SnapshotStage, UseSpool
 from activebroker.node.inputs import SpoolUsed, StageChanged, StateFailed, StateSnapshotted
 from activebroker.protocol.blocks import blocks_of
+from activebroker.protocol.gaps import GapFound, GapRecord
 from activebroker.protocol.letters import Covered, LettersPosted, Replayed
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.orders import PruneSpool
-from activebroker.protocol.specs import Checkpoint, Offsets, later, merged
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offset, Offsets, later, merged
 from activebroker.protocol.stage_spec import Savepoint, StageSpec
 
 log = logging.getLogger(__name__)
@@ -43,6 +47,7 @@ class _Spooled:
     key: str
     is_moving: bool  # the directory needs its checkpoints
     whole: Checkpoint | None = None  # the last one
+    made_by: Envelope | None = None  # the version of the checkpoint that it has started from
     taken: CheckpointTaken | None = None  # which is under way
     follows_letters: bool = False  # that one does
     uncommitted: Covered | None = None  # the last such one, until the directory is told
@@ -104,6 +109,7 @@ class SpooledStages(dict[int, _Spooled]):
         own, old, new = self[spec.id], start.envelope, spec.envelope
         assert new is not None
         own.whole, own.replayed = merged(None, start.checkpoint), start.replayed
+        own.made_by = old
         if not start.checkpoint.state:
             return spec
         if old.lineage.number != new.lineage.number:
@@ -152,9 +158,62 @@ class SpooledStages(dict[int, _Spooled]):
         self.restored(answer.stage)
         return None
 
+    def has_past(self, stage: Stage) -> bool:
+        """Whether a stage has to learn what its subscribers have, before it starts."""
+        return stage.spec.checkpoint is not None or self._has_missed_change(stage)
+
+    def _has_missed_change(self, stage: Stage) -> bool:
+        old, new = self[stage.spec.id].made_by, stage.spec.envelope
+        assert new is not None
+        if old is None:  # an exact version has no checkpoints
+            return stage.spec.sequenced and stage.output.commits and new.lineage.number > 0
+        return (old.lineage.number, old.code_hash) != (new.lineage.number, new.code_hash)
+
+    def _begin_version(self, stage: Stage) -> None:
+        """Let a version that came while the device was away begin after the events whose output
+        subscribers have. If that cannot be right for all of them, report the difference."""
+        old, inputs = self[stage.spec.id].made_by, stage.checkpointer.inputs
+        saved = () if stage.spec.checkpoint is None else stage.spec.checkpoint.saved
+        made = stage.outlet.offsets | {each.supplier: each.upto for each in saved}
+        has_state = old is not None and (old.stateful or bool(old.lineage.carries))
+        subscribers, had = list(self._receivers(stage)), dict[str, Offset]()
+        for each in subscribers:
+            for name, at in each.since.items():
+                known = made, had, each.acknowledged  # the last is where the subscriber began
+                if at > max(offsets.get(name, NOWHERE) for offsets in known):
+                    had[name] = at
+        for name, at in had.items():
+            start = max(inputs.get(name, NOWHERE), (at[0], 0))
+            gap = partial(GapRecord, stage.spec.channel, Cause.FILTER_CHANGED.value, name)
+            if not stage.spec.sequenced or at[1] >= COUNTED:
+                first = start[1] if stage.spec.input.sequenced and start[1] < COUNTED else 0
+                self._report(gap(first), gap(first, repeated=True))
+            elif at > start:
+                least = min(each.since.get(name, NOWHERE) for each in subscribers)
+                if (least := start if has_state else max(start, least)) < at:
+                    self._report(gap(least[1], at[1] - 1))
+                stage.inbox.had[name] = stage.inlet.since[name] = at
+                stage.checkpointer.go_past({name: at})
+
+    def _receivers(self, stage: Stage) -> Iterator[Subscriber]:
+        """A stage's subscribers. An exact filter at this device stands for its own."""
+        for each in stage.outlet.subscribers.values():
+            inlet = None if each.flow is None else each.flow.spec.inlet
+            below = self._plane.stages.get(inlet) if inlet is not None and inlet in self else None
+            if below is not None and not below.output.commits:
+                yield from self._receivers(below)
+            elif not each.closed:
+                yield each
+
+    def _report(self, *gaps: GapRecord) -> None:
+        for each in gaps:
+            self._context.send(self._context.directory, GapFound(each), ())
+
     def when_fed(self, stage: Stage, start: Step) -> None:
         """Saved output must wait for its subscribers, whose flows open before that of the input."""
         if stage.inlet.flows or stage.inlet.closing or stage.inbox or stage.handover.moving:
+            if self._has_missed_change(stage):
+                self._begin_version(stage)
             start()
         else:
             self[stage.spec.id].on_look = partial(self.when_fed, stage, start)

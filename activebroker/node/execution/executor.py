@@ -252,6 +252,7 @@ class Executor:
                 failed = self._prepare(runner, work)
                 prepared, self._next = self._next, None
                 return self._become(*prepared) if prepared else [StageChanged(stage, {}, failed)]
+            _note_unwanted(runner, self.spec.envelope, work)
             runner.reconfigure(payload, envelope)
         except BaseException as error:  # noqa: BLE001 - a payload can raise anything
             return [StageChanged(stage, {}, error_line(error))]
@@ -337,6 +338,7 @@ class Executor:
                     runner.restore(local.snapshot())
             if payload.values and not work.prepares:  # they replace what the state has
                 runner.reconfigure(payload, after)
+            _note_unwanted(runner, before, work)
             return self._states.take(runner.snapshot, ()) if work.saves else Taken({}, {})
 
         return self._during(succeed)
@@ -472,6 +474,11 @@ class Executor:
 
     def _state_failed(self, failed: list[Failure]) -> list[Answer]:
         return [StateFailed(self.spec.id, tuple(failed))] if failed else []
+
+
+def _note_unwanted(runner: Runner, before: Envelope | None, work: ChangeFilter) -> None:
+    if isinstance(runner, AlignedRunner) and before is not None:
+        runner.note_unwanted(work.branches or {"": (before, work.envelope)})
 
 
 def _number(envelope: Envelope | None) -> int:

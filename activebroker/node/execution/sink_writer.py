@@ -106,6 +106,8 @@ class SinkWriter:
         batches = [each for each in items if isinstance(each, Batch)]
         for batch, span in zip_longest(batches, spans):
             result.failures += self._persist(partial(self._write, batch, span)) or ()
+        if not (items or self._is_open):  # see `SinkOrder`
+            self.prepare()
         return self._with_late(result)
 
     def take_written(self) -> Offsets | None:

@@ -113,7 +113,7 @@ class Upgrades:
             users.world.counts["upgrades" if changed else "upgrades that failed"] += 1
             self._busy.discard(name)
             if changed:
-                self._excuse_absent(name)
+                self._note_absent(name)
             ended(changed)
 
         def refused() -> None:
@@ -128,17 +128,17 @@ class Upgrades:
         request = Reconfigure(
             name, new.envelope, host.name, users.options.brief, True, new.branches, between
         )
-        self._excuse_absent(name)
+        self._note_absent(name)
         what = f"upgrades {name} to {new.envelope.name}"
         answer = users.ask(what, host, request, lambda _: known(True), refused)
 
-    def _excuse_absent(self, name: str) -> None:
+    def _note_absent(self, name: str) -> None:
         """An upgrade does not wait for a supplier whose process is reconnecting. With data
         directories it does after a restart, and `durable/checkers.py` says whom it has missed."""
         users = self._users
         for channel in users.channels if users.options.rejoining and not users.options.data else ():
             if channel.name == name:
-                channel.content.unforeseen.update(users.absent(channel.root))
+                channel.content.away.update(users.absent(channel.root))
 
 
 def _parents(info: FilterInfo) -> tuple[str, ...]:

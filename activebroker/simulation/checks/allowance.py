@@ -78,7 +78,6 @@ class Excuse(StrEnum):
     UNLOGGED = "acknowledgement: events could not reach the log"
     CUT = "events: the last of a supplier that has died"
     GAP = "events: missed by a process that reconnects"
-    AWAY_AT_UPGRADE = "events: their supplier was reconnecting during an upgrade"
     STATE_LOST = "events: in the filters of a fabric that restarts without data"
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
     REPEATED = "events: sent again, and reach a subscription by a new way"

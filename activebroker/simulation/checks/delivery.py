@@ -111,9 +111,6 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
                 if name not in suppliers:
                     yield f"foreign: {_where(consumer)} got events of {name}"
         for name in suppliers:
-            if not channel.content.foresees(name):
-                allowance.use(Excuse.AWAY_AT_UPGRADE)
-                continue
             subscribers = [
                 Subscriber(
                     each,

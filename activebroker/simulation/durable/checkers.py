@@ -109,7 +109,7 @@ class Durability:
         """To be called before the deliveries are checked."""
         for channel, supplier in product(self._users.channels, self._users.suppliers):
             if (supplier.host.name, channel.name) in self._world.changed_without:
-                channel.content.unforeseen.add(supplier.name)
+                channel.content.away.add(supplier.name)
         self._read_logs()
 
     def _read_logs(self) -> None:

@@ -23,8 +23,6 @@ class Losses:
             return Excuse.STATE_LOST
         if self._chain.revived:
             return Excuse.REVIVED
-        if self._chain.mended_early and not own.host:
-            return Excuse.AWAY_AT_UPGRADE
         if own.spooled and not self.is_cut(own):
             is_unsure = own.spooled.dropped & own.spooled.fed and self.was_away(own)
             return Excuse.DROPPED if is_unsure else None

@@ -65,7 +65,6 @@ class Chain:
         self.asked, self.confirmed = Counter[str](), Counter[str]()
         self.at_supplier: set[str] = set()  # the kinds that were ever asked to run there
         self.revived = False  # a filter was upgraded after a fault had stopped it
-        self.mended_early = False  # before a source had read a filter's bad events again
         self.replayed = False  # letters may have been
         self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
         self.failed: list[dict[str, Any]] = []  # and the fields of their events

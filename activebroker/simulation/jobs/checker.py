@@ -217,7 +217,7 @@ class Checker:
         excuse, gaps = losses.excuse(own), losses.gaps(reader, own)
         if not losses.allowance.use(excuse or (Excuse.GAP if gaps else None)):
             return wrong
-        if excuse in (Excuse.STATE_LOST, Excuse.REVIVED, Excuse.AWAY_AT_UPGRADE):
+        if excuse in (Excuse.STATE_LOST, Excuse.REVIVED):
             wrong = None  # a new filter takes again what was not acknowledged, or is in a log
         elif excuse is Excuse.CUT and not gaps and not self._job.has(*ALIGNED, upto=reader.depth):
             wrong = compare(seen, expected, first, False)

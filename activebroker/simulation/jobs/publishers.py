@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from itertools import dropwhile
 from typing import NamedTuple
@@ -128,10 +128,8 @@ class Readings(Topic):
     def __init__(self, rng: random.Random, kind: int, partitions: int) -> None:
         super().__init__(rng, kind, partitions)
         self.records: dict[tuple[str, int], Reading] = {}
-        self.on_read: Callable[[Reading], None] = lambda reading: None
 
     def content(self, partition: str, n: int) -> Reading:
-        self.on_read(self.records[partition, n])
         return self.records[partition, n]
 
     def block(self, partition: str, numbers: Sequence[int]) -> Mappings:
@@ -163,8 +161,6 @@ class Publishers:
         self.origins: dict[str, Origin] = {}
         self.flushes: list[tuple[Publisher, Host, Answered]] = []
         self.topic = Readings(self._world.random, options.source, options.partitions)
-        self.topic.on_read = self._note_read
-        self._has_failed: set[str] = set()  # the source's events that a filter may have failed on
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
         self._silent: Publisher | None = None  # it has no last events
@@ -379,13 +375,6 @@ class Publishers:
         else:
             for reading in readings:
                 self.topic.append(own.name.partition("/")[2], reading)
-
-    def _note_read(self, reading: Reading) -> None:
-        if reading.group == POISONED:
-            if not any(self._chain.confirmed[each.kind] for each in self._job.links if each.fails):
-                self._has_failed.add(reading.trace)
-            elif reading.trace in self._has_failed and self._world.deaths:
-                self._chain.mended_early = True
 
     def _flush(self, own: Publisher, supplier: Supplier) -> Script[bool]:
         host, count = supplier.host, len(own.rows)

@@ -301,7 +301,8 @@ class Content:
     closed_until: dict[str, int] | None = None
     settled: dict[str, list[Stream]] = field(default_factory=dict)
     changes: list[Change] = field(default_factory=list)
-    unforeseen: set[str] = field(default_factory=set)  # suppliers that were away at an upgrade
+    # Suppliers that were away at a change: it may come before events that they had published.
+    away: set[str] = field(default_factory=set)
     ends_early: bool = False  # see `shortened`
 
     @property
@@ -315,11 +316,6 @@ class Content:
         if self.parent is None or self.filter is None:
             return True
         return self.parent.sure and self.filter not in (*RAISING, *RECONFIGURED)
-
-    def foresees(self, supplier: str) -> bool:
-        """Whether it is known what it may have of a supplier."""
-        above = self.parent is None or self.parent.foresees(supplier)
-        return above and supplier not in self.unforeseen
 
     def unsettled(self) -> Content:
         """The same without what the consumers of it, and of the channels above, have settled."""
@@ -384,7 +380,7 @@ class Content:
             untils = [self.lengths() if each.until is None else each.until for each in changes]
             # What waited in a supplier that died was never handed over.
             sinces = (
-                min(c.since.get(supplier, 0), u.get(supplier, 0))
+                0 if supplier in self.away else min(c.since.get(supplier, 0), u.get(supplier, 0))
                 for c, u in zip(changes, untils, strict=True)
             )
             first = itertools.accumulate(sinces, max)

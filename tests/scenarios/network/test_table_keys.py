@@ -23,7 +23,7 @@ from activebroker.filters.tables.reference import TableSpec
 from activebroker.filters.tables.table import Table
 from activebroker.matching import key_set
 from activebroker.protocol.members import PUBLISH, SUBSCRIBE, Invited
-from activebroker.protocol.requests import Derive, OpenChannel, OpenSupplier
+from activebroker.protocol.requests import Derive, Leave, OpenChannel, OpenSupplier
 from activebroker.protocol.specs import LogSpec, Since
 from activebroker.protocol.tables import SyncTable
 from activebroker.simulation.model.filters import ITEM, KEY, All, Count, envelope_of
@@ -104,6 +104,39 @@ class BlockList(Scene):
                 elif n not in seen:
                     possible = self.versions[seen[n - 1] : seen[n + 1] + 1]
                     assert any(key not in each for each in possible), "a wanted event was dropped"
+
+
+def test_an_outlet_with_too_many_pending_updates_has_no_keys_for_a_time(monkeypatch):
+    monkeypatch.setattr("activebroker.directory.tables.key_holders.MOST_POINTS", 4)
+    scene = BlockList()
+    source, sink = scene.supplier("east", "A"), scene.read()
+    scene.sends(source, 0)
+    for key in range(1, 7):
+        scene.pay(source, key)
+        scene.toggle(key)
+        scene.sync()
+    assert scene.sends(source, 99)
+    scene.net.run_for(LINGER + 1)
+    for _ in range(3):
+        scene.sends(source, 0)
+    assert not scene.sends(source, 99)
+    scene.check(sink)
+
+
+def test_the_events_that_a_relay_has_of_a_lost_supplier_see_the_keys_that_selected_them():
+    scene = BlockList()
+    source, sink = scene.supplier("east", "A"), scene.read()
+    scene.offload(source, "dallas")
+    scene.sends(source, 0)
+    assert not scene.sends(source, 99)
+    scene.net.network.cut("dallas", "atlanta", 4.0)
+    scene.pay(source, 1)
+    scene.net.run_for(0.5)
+    scene.net.kill("east")
+    scene.ask("hub", Leave("east"))
+    scene.toggle(1)
+    scene.net.run_for(FOUND_LOST)
+    scene.check(sink)
 
 
 def play(seed, route):

@@ -313,9 +313,9 @@ def test_the_versions_of_a_supplier_that_is_lost_with_its_reader_are_given_up(mo
     monkeypatch.setattr(stretches, "UNREPEATED_VERSIONS_TIMEOUT", 1.0)
     shop = Shop()
     shop.table()
-    rows, _ = shop.rows(), shop.read()
+    rows, sink = shop.rows(), shop.read()
     shop.events.publish(0)
-    shop.net.run_until(lambda: bool(shop.derived("y").recovery.stretches))
+    shop.until(sink, 1)
     shop.net.crash("east")
     shop.net.crash("atlanta")
     shop.net.run_for(FOUND_LOST)
@@ -323,6 +323,7 @@ def test_the_versions_of_a_supplier_that_is_lost_with_its_reader_are_given_up(mo
         rows.publish(0)
         shop.net.run_for(2)
         assert stretches.floor(shop.directory.graph, shop.derived("t")) == oldest
+    assert any(e.cause == "table_changed" and e.covers("A", 0) for e in sink.intake.gaps)
 
 
 @pytest.mark.parametrize("block", [None, bytes(9)], ids=["missing", "damaged"])

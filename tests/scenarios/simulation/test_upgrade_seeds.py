@@ -6,7 +6,11 @@ from planting_for_tests import Plants, found
 from activebroker.directory.model.channels import Derived
 from activebroker.filters.runners.migration import Migration
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.stage.filter_change import FilterChanger
 from activebroker.node.execution.executor import Executor
+from activebroker.simulation.model.filter_versions import VERSIONS, High, Narrow
+from activebroker.simulation.model.filters import FILTERS, Twice
+from activebroker.simulation.model.scenario import VERSIONED, Fault, Options, Scenario, Step
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED
@@ -53,6 +57,33 @@ FOUND = {
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_in_upgrades_is_found(name):
     assert found(draw(FIRST + FOUND[name]), PLANTS[name])
+
+
+def upgrade_without_its_supplier(seed):
+    """Two filters die with their broker while their supplier is cut off. Before that is back, the
+    first is upgraded to a version that makes fewer results."""
+    source, sink = 4, 5
+    high = VERSIONED + (VERSIONS.index(High) - VERSIONED) % len(VERSIONS)
+    steps = (
+        Step(0.0, "open supplier", source),
+        Step(0.2, "derive", sink, 0, high, 1),
+        Step(0.5, "derive", sink, 1, FILTERS.index(Twice), 1),
+        Step(0.8, "subscribe", sink, -1),
+        Step(1.6, "publish", 0, 0, 8),
+        Step(17.0, "upgrade", sink, 1, VERSIONS.index(Narrow)),
+        Step(28.0, "publish", 0, 0, 8),
+    )
+    faults = *(Fault(2.0, "cut", source, e, 18.0) for e in range(sink)), Fault(2.0, "crash", 1)
+    return Scenario(seed, Options(3, slowest=0.01, rejoining=True), steps, faults)
+
+
+@pytest.mark.slow(sample=3)
+@pytest.mark.parametrize("seed", range(3))
+def test_an_upgrade_that_overtakes_repeated_events_is_found(seed, monkeypatch):
+    scenario = upgrade_without_its_supplier(seed)
+    assert not run(scenario, record=False).violations
+    monkeypatch.setattr(FilterChanger, "unrepeated", lambda self: {})
+    assert run(scenario, record=False).violations
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ from activebroker.node.dataplane.stage.filter_change import FilterChanger
 from activebroker.node.dataplane.stage.handover import Handover
 from activebroker.node.dataplane.stage.hooks import InterceptHooks
 from activebroker.node.dataplane.stage.inbox import Inbox, Item
-from activebroker.node.dataplane.stage.input_order import InputOrder
+from activebroker.node.dataplane.stage.input_order import InputOrder, SinkOrder
 from activebroker.node.dataplane.stage.operators import operator_for
 from activebroker.node.dataplane.stage.output_commit import OutputCommit
 from activebroker.node.dataplane.stage.output_policy import OutputPolicy
@@ -34,7 +34,7 @@ from activebroker.node.dataplane.stage.table_pins import TablePins
 from activebroker.node.dataplane.stage.termination import Termination
 from activebroker.node.dataplane.stage.watermarks import RecordedOrder, TimeOrder
 from activebroker.protocol.flows import Mark
-from activebroker.protocol.roles import FilterRole, RelayRole
+from activebroker.protocol.roles import FilterRole, RelayRole, SinkRole
 from activebroker.protocol.specs import NOWHERE, Offset
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.totals import Counts
@@ -51,8 +51,9 @@ class Assembly:
         self.inbox = inbox = Inbox(spec.input.sequenced)
         self.scheduler = Scheduler(outlet)
         self.checkpointer = checkpointer = kept or Checkpointer(spec, inlet, outlet)
-        self.order = InputOrder()
         self.operator = operator_for(spec)
+        has_mark = isinstance(spec.role, SinkRole) and not self.operator.calls
+        self.order = SinkOrder() if has_mark else InputOrder()
         self.output = OutputPolicy(checkpointer, outlet)
         if self.operator.cuts is not None:
             self.output = CutCommit(checkpointer, outlet, self.operator.cuts)

@@ -31,7 +31,7 @@ from activebroker.node.dataplane.stage.scheduler import Scheduler
 from activebroker.node.dataplane.stage.states import StageState
 from activebroker.node.effects import ChangeFilter
 from activebroker.protocol.orders import SOURCE_LOST
-from activebroker.protocol.specs import NOWHERE, Offsets
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 
 Waiting = Collection[tuple[InFlow | None, Item]]
 
@@ -54,6 +54,8 @@ class FilterChange:
         self.passed = passed
         self.prepares = prepares
         self.outcome: bool | str | None = None  # the answer to `ChangeStage`, once it is known
+        self.forgone = frozenset[str]()  # see `ChangeStage`, also for the next
+        self.branches: dict[str, tuple[Envelope, Envelope]] = {}
         self._after = dict(after)
         self._ending = ending
         self._arrived = _end(inbox)
@@ -82,6 +84,9 @@ class FilterChange:
     def awaits_repeats(self, outlet: Outlet, suppliers: Collection[str] | None) -> bool:
         """Whether the filter has yet to make again what a subscriber has of these suppliers: after
         the change, it would not give the same events the same offsets."""
+        if self.forgone:
+            known = (name for each in outlet.subscribers.values() for name in each.since)
+            suppliers = set(known if suppliers is None else suppliers) - self.forgone
         if not outlet.in_step or outlet.left_step:
             return outlet.repeats(suppliers)
         # Sequence numbers mean the same after the change, unless the filter counts from then on.
@@ -125,10 +130,28 @@ class FilterChanger(Activity):
         after: dict[int, Offsets],
         passed: Offsets,
         prepares: bool = False,
-    ) -> None:
+    ) -> FilterChange:
         """Continue with another envelope after these events; see `ChangeStage`."""
         others = frozenset(f.id for f in self._inlet.flows.values() if f.outlet not in after)
         self.change = FilterChange(id, envelope, after, passed, others, self._inbox.items, prepares)
+        return self.change
+
+    def unrepeated(self) -> dict[str, Offsets]:
+        """The answer to `ReportUnrepeated`."""
+        outlet = self._outlet
+
+        def is_ahead(name: str, at: Offset) -> bool:
+            is_seq = outlet.in_step and at[1] < COUNTED
+            if is_seq and (outlet.left_step or at <= self._checkpointer.inputs.get(name, NOWHERE)):
+                return False
+            return at > outlet.offsets.get(name, NOWHERE)
+
+        return {
+            each.name: ahead
+            for each in outlet.subscribers.values()
+            if not each.closed
+            if (ahead := {name: at for name, at in each.since.items() if is_ahead(name, at)})
+        }
 
     def cancel(self, id: int) -> bool:
         """Do not carry out a change, after all. Returns whether the filter continues as it was."""
@@ -191,9 +214,8 @@ class FilterChanger(Activity):
         self._begun, checkpointer = change, self._checkpointer
         self._scheduler.enter(StageState.PREPARING if change.prepares else StageState.CHANGING)
         saves = checkpointer.recovers and not checkpointer.fails
-        return ChangeFilter(
-            self._outlet.id, change.envelope, checkpointer.blocks, change.prepares, saves
-        )
+        how = change.prepares, saves, change.branches
+        return ChangeFilter(self._outlet.id, change.envelope, checkpointer.blocks, *how)
 
 
 def _end(inbox: Waiting) -> Offsets:

@@ -8,6 +8,7 @@ from activebroker.filters import Envelope, RunResult
 from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.node.dataplane.stage.activity import Activity
 from activebroker.node.dataplane.stage.piece import Piece
+from activebroker.protocol.specs import NOWHERE, Offsets
 
 
 class InputOrder(Activity):
@@ -48,3 +49,26 @@ class InputOrder(Activity):
 
     def done(self, result: RunResult) -> None:
         """Take the result of a run."""
+
+
+class SinkOrder(InputOrder):
+    """The order of arrival at a sink. On request, a run without input reads the sink's mark."""
+
+    _is_asked = False
+    _committed: Offsets | None = None  # by earlier places
+
+    @property
+    def due(self) -> bool:
+        return self._is_asked
+
+    def unrepeated(self, inputs: Offsets) -> dict[str, Offsets] | None:
+        """The answer to `ReportUnrepeated`."""
+        if self._committed is None:
+            self._is_asked = True
+            return None
+        return {"": {n: at for n, at in self._committed.items() if at > inputs.get(n, NOWHERE)}}
+
+    def done(self, result: RunResult) -> None:
+        self._is_asked = False
+        if result.written is not None:
+            self._committed = result.written

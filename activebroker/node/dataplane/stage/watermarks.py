@@ -14,6 +14,7 @@ from itertools import filterfalse
 
 from msgspec.structs import replace
 
+from activebroker.core.errors import Cause
 from activebroker.core.timeouts import (
     PARENT_TIMEOUT,
     SUPPLIER_HOLD_TIMEOUT,
@@ -31,6 +32,7 @@ from activebroker.node.dataplane.stage.inbox import Inbox
 from activebroker.node.dataplane.stage.input_order import InputOrder
 from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.node.dataplane.stage.stalls import Stalls
+from activebroker.protocol.gaps import GapFound, GapRecord
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.watermarks import (
     HoldWanted,
@@ -52,7 +54,7 @@ class TimeOrder(InputOrder):
     def __init__(
         self, spec: StageSpec, checkpointer: Checkpointer, inbox: Inbox, is_upgrade: bool
     ) -> None:
-        self.outgoing: list[ReviewWanted | HoldWanted | IdlenessAsked | StallSeen] = []
+        self.outgoing: list[ReviewWanted | HoldWanted | IdlenessAsked | StallSeen | GapFound] = []
         self.stalls = Stalls(spec.known_as)
         self.by_supplier = False  # see `Facts`
         self.closing = False  # all events have come
@@ -116,13 +118,7 @@ class TimeOrder(InputOrder):
         self._news = True
 
     def changed(self, envelope: Envelope) -> None:
-        old, self._spec = self._spec.envelope, replace(self._spec, envelope=envelope)
-        differs = old and (old.predicate, old.any_of) != (envelope.predicate, envelope.any_of)
-        if differs and (waiting := self.standing.waiting):
-            self.stalls.warnings.append(
-                f"channel {self._spec.known_as!r} selects other events now. {waiting:,} events "
-                "that wait for its watermark were selected by the old version, and meet the new one"
-            )
+        self._spec = replace(self._spec, envelope=envelope)
         self._news = True
 
     def close(self) -> bool:
@@ -189,6 +185,9 @@ class TimeOrder(InputOrder):
         if (standing := result.standing) is None:
             return
         self.standing = standing
+        for supplier, span in standing.unwanted.items():
+            gap = GapRecord(self._spec.channel, Cause.FILTER_CHANGED.value, supplier, *span)
+            self.outgoing.append(GapFound(gap))
         self._silent = standing.silent or self._silent
         may_decide = self._replays and (self._reviewed or self.closing)
         self._news |= may_decide and not standing.frozen
