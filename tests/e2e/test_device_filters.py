@@ -40,6 +40,9 @@ def replace(file, *parts, write=folder._replace):
         if is_full:
             raise OSError(errno.ENOSPC, "No space left on device")
     write(file, *parts)
+    if hangs and b"filter-" in parts[-1][:16] and hangs in parts[-1]:
+        open(sys.argv[2] + ".hangs", "w").close()
+        time.sleep(1000)
 
 def publish(upto):
     for supplier in suppliers:
@@ -54,7 +57,7 @@ def settle():
 def checkpoints():
     return [each for each in fabric._membership.spool.folder.names("filter-") if "." not in each]
 
-writes, is_full, folder._replace = 0, False, replace
+writes, is_full, hangs, folder._replace = 0, False, b"", replace
 with ab.connect(sys.argv[1], spool=sys.argv[2]) as fabric:
     channel = fabric.channel("readings", Reading)
     suppliers = [channel.supplier(name, keep=True) for name in sys.argv[3:]]
@@ -363,6 +366,53 @@ def test_tables_numbered_batches_and_shared_objects(site: Site) -> None:
     assert stored(known) == [3, 13]
     assert stored(summed, "job") == [5, 10]
     assert stored(summed, "a") == stored(shared, "a") == sums(20)
+
+
+def test_a_device_that_dies_in_a_replay_applies_the_letter_once(site: Site) -> None:
+    failing = site.logged(lambda r: 1 / r.n > 0, "failing")
+    device = Device(site, "a")
+    device.send(3)
+    failing.upgrade(lambda r: True)
+    device(r"globals().update(hangs=b'replayed\x91')")
+    with pytest.raises(ab.ReplayFailed):
+        failing.errors.replay(timeout=3)
+    until((site.folder / "a.hangs").exists, "the spool has the outcome")
+    site.lose(device)
+    device.start()
+    device.send(4)
+    assert failing.errors.replay() == 0 and not failing.errors
+    assert stored(failing) == [1, 2, 0, 3]
+
+
+def test_a_filter_that_leaves_a_device_skips_what_it_has_finished_there(site: Site) -> None:
+    failing = site.logged(lambda r: 1 / (r.n - 2) != 0, "failing")
+    other = site.logged(Sums, "other", at="hub")
+    device = Device(site, "a")
+    device.send(3)
+    site.lose(device)
+    failing.move("hub")
+    failing.upgrade(lambda r: True)
+    assert failing.errors.replay() == 1
+    device.start()
+    device.send(5)
+    assert stored(failing) == [0, 1, 2, 3, 4] and stored(other) == sums(5)
+
+
+def test_the_open_letters_of_a_forgotten_device_are_not_replayed(site: Site) -> None:
+    failing = site.logged(lambda r: 1 / (r.n - 2) != 0, "failing")
+    device, _ = Device(site, "a"), site.readings.supplier("b")
+    device.send(2)
+    device("globals().update(is_full=True), publish(4)")
+    assert failing.errors.wait(1)
+    site.lose(device)
+    site.readings.forget("a")
+    failing.upgrade(lambda r: True)
+    with pytest.raises(ab.ReplayFailed) as refusal:
+        failing.errors.replay([1], timeout=1)
+    assert refusal.value.details["supplier"] == "a"
+    device.start()
+    device.send(5)
+    assert stored(failing) == [0, 1, 2, 3, 4] and not failing.errors
 
 
 @pytest.mark.parametrize("moves", [False, True])

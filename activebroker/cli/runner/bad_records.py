@@ -6,6 +6,8 @@ import os
 import stat
 import zlib
 from dataclasses import replace
+from functools import cached_property
+from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO
 
@@ -25,7 +27,13 @@ class BadRecordFile:
         self._file, self._saved, self._folder = file, saved, folder
         status = os.fstat(file.fileno())
         self._resumes = folder is not None and stat.S_ISREG(status.st_mode)
-        if not status.st_size:
+        self._inode, self._size = status.st_ino, status.st_size
+        if self._resumes and saved.bad_writing is not None:
+            inode, start, end = saved.bad_writing
+            if inode == self._inode and start <= self._size <= end:
+                self._size = file.truncate(start)  # those records are read again
+        saved.bad_writing = None
+        if not self._size:
             saved.bad_written.clear()
 
     def watched(self, records: Records, source: str, repeats: bool) -> Records:
@@ -35,23 +43,43 @@ class BadRecordFile:
 
     def write(self, bad: list[BadRecord], records: Records, source: str, wanted: Predicate) -> None:
         if (seqs := records.seqs) is None:
-            self._append(bad)
+            with LOCK:
+                self._append(b"".join(map(_text, bad)))
             return
         # Another predicate may find faults in records that this one has skipped.
         key = ascii((source, records.partition, zlib.crc32(ascii(str(wanted)).encode())))
         numbers = [seqs + e.row if isinstance(seqs, int) else int(seqs[e.row]) for e in bad]
         with LOCK:
-            last = self._saved.bad_written.get(key, -1)
-            if new := [each for each, seq in zip(bad, numbers, strict=True) if seq > last]:
+            saved = self._saved
+            last = saved.bad_written.get(key, -1)
+            same = key.rpartition(" ")[0] + " "
+            read = max([last, *(n for k, n in saved.bad_written.items() if k.startswith(same))])
+            texts = ((_text(e), seq) for e, seq in zip(bad, numbers, strict=True) if seq > last)
+            if new := b"".join(text for text, seq in texts if seq > read or not self._had(text)):
+                start = os.fstat(self._file.fileno()).st_size
+                saved.bad_writing = self._inode, start, start + len(new)
+                saved.store(self._folder)
                 self._append(new)
                 os.fsync(self._file.fileno())
-                self._saved.bad_written[key] = numbers[-1]
-                self._saved.store(self._folder)
+                saved.bad_written[key], saved.bad_writing = numbers[-1], None
+                saved.store(self._folder)
 
-    def _append(self, bad: list[BadRecord]) -> None:
-        texts = (bytes(each.data) for each in bad)
-        self._file.write(b"".join(e if e.endswith(b"\n") else e + b"\n" for e in texts))
+    def _had(self, text: bytes) -> bool:
+        """Whether an earlier run has written an equal record, and so all that it has read."""
+        return all(hash(line) in self._earlier_lines for line in BytesIO(text))
+
+    @cached_property
+    def _earlier_lines(self) -> set[int]:
+        with Path(self.name).open("rb") as file:
+            return {hash(line) for line in file if file.tell() <= self._size}
+
+    def _append(self, data: bytes) -> None:
+        self._file.write(data)
         self._file.flush()
+
+
+def _text(record: BadRecord) -> bytes:
+    return bytes(record.data).removesuffix(b"\n") + b"\n"
 
 
 class _Watched(Block):

@@ -33,6 +33,7 @@ class Saved(msgspec.Struct, kw_only=True):
     reported: dict[str, int] = {}  # by channel: the failures that a summary has counted
     shown: dict[str, int] = {}  # and the number of the last of their letters
     bad_written: dict[str, int] = {}  # by source, partition and predicate: the last bad record
+    bad_writing: tuple[int, int, int] | None = None  # inode and byte range of a write under way
 
     @classmethod
     def load(cls, folder: Path | None, settings: dict[str, str]) -> Saved:

@@ -24,10 +24,20 @@ def keep(record):
 """
 
 
-def read(folder, count, seqs=5, source="a", partition="", repeats=True, wanted=TRUE, name="bad"):
+def read(
+    folder,
+    count,
+    seqs=5,
+    source="a",
+    partition="",
+    repeats=True,
+    wanted=TRUE,
+    name="bad",
+    text=b"bad",
+):
     """One run reads equal bad records. Returns how many the file has then."""
     claim(folder)
-    records = Records(partition, JsonMessages([b"bad"] * count), seqs=seqs)
+    records = Records(partition, JsonMessages([text] * count), seqs=seqs)
     with (folder / name).open("ab") as file:
         bad = BadRecordFile(file, Saved.load(folder, {}), folder)
         bad.watched(records, source, repeats).block.decode(JSON, wanted)
@@ -43,7 +53,8 @@ def read(folder, count, seqs=5, source="a", partition="", repeats=True, wanted=T
         ({"source": "b"}, 5),
         ({"partition": "1"}, 5),
         ({"repeats": False}, 5),
-        ({"wanted": FALSE}, 5),
+        ({"wanted": FALSE}, 3),
+        ({"wanted": FALSE, "text": b"skipped before"}, 5),
         ({"name": "other"}, 3),
     ],
     ids=str,
@@ -51,6 +62,20 @@ def read(folder, count, seqs=5, source="a", partition="", repeats=True, wanted=T
 def test_only_records_that_the_file_has_are_left_out(tmp_path, change, total):
     assert read(tmp_path, 2) == 2
     assert read(tmp_path, 3, **change) == total
+
+
+@pytest.mark.parametrize("written", [0, 6, 12])
+def test_a_write_that_a_crash_interrupts_is_undone(tmp_path, monkeypatch, written):
+    def crash(self, data):
+        self._file.write(data[:written])
+        raise SystemExit
+
+    read(tmp_path, 2)
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):
+        patch.setattr(BadRecordFile, "_append", crash)
+        read(tmp_path, 5)
+    read(tmp_path, 5)
+    assert (tmp_path / "bad").read_text() == "bad\n" * 5
 
 
 @pytest.mark.slow
