@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import random
 import signal
+import sqlite3
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from itertools import accumulate, islice
 from pathlib import Path
@@ -18,7 +20,7 @@ import pytest
 from brokers_for_tests import PATIENCE, Plain, until
 
 import activebroker as ab
-from activebroker.core.errors import InvalidFilter, MoveRefused
+from activebroker.core.errors import InvalidFilter, MoveRefused, ReplayFailed
 from activebroker.windows import Aggregate, Sum, Tumbling
 
 pytestmark = pytest.mark.slow
@@ -374,7 +376,7 @@ def test_a_device_that_dies_in_a_replay_applies_the_letter_once(site: Site) -> N
     device.send(3)
     failing.upgrade(lambda r: True)
     device(r"globals().update(hangs=b'replayed\x91')")
-    with pytest.raises(ab.ReplayFailed):
+    with pytest.raises(ReplayFailed):
         failing.errors.replay(timeout=3)
     until((site.folder / "a.hangs").exists, "the spool has the outcome")
     site.lose(device)
@@ -386,16 +388,28 @@ def test_a_device_that_dies_in_a_replay_applies_the_letter_once(site: Site) -> N
 
 def test_a_filter_that_leaves_a_device_skips_what_it_has_finished_there(site: Site) -> None:
     failing = site.logged(lambda r: 1 / (r.n - 2) != 0, "failing")
-    other = site.logged(Sums, "other", at="hub")
+    gate = site.folder / "gate"
+
+    def waits(reading: Reading) -> bool:  # so that the spool keeps all events
+        while not gate.exists():
+            time.sleep(0.05)
+        return True
+
+    site.logged(waits, "other", at="hub")
     device = Device(site, "a")
-    device.send(3)
+    device("publish(3)")
+    assert failing.errors.wait(1)
+    with closing(sqlite3.connect(f"file:{site.folder}/data/fabric.db?mode=ro", uri=True)) as data:
+        query = "SELECT 1 FROM records WHERE kind = 'settled input'"
+        until(lambda: data.execute(query).fetchall(), "the letter is committed")
     site.lose(device)
+    gate.touch()
     failing.move("hub")
     failing.upgrade(lambda r: True)
     assert failing.errors.replay() == 1
     device.start()
     device.send(5)
-    assert stored(failing) == [0, 1, 2, 3, 4] and stored(other) == sums(5)
+    assert stored(failing) == [0, 1, 2, 3, 4]
 
 
 def test_the_open_letters_of_a_forgotten_device_are_not_replayed(site: Site) -> None:
@@ -405,9 +419,9 @@ def test_the_open_letters_of_a_forgotten_device_are_not_replayed(site: Site) -> 
     device("globals().update(is_full=True), publish(4)")
     assert failing.errors.wait(1)
     site.lose(device)
-    site.readings.forget("a")
+    site.readings.forget_device("a")
     failing.upgrade(lambda r: True)
-    with pytest.raises(ab.ReplayFailed) as refusal:
+    with pytest.raises(ReplayFailed) as refusal:
         failing.errors.replay([1], timeout=1)
     assert refusal.value.details["supplier"] == "a"
     device.start()

@@ -11,6 +11,7 @@ from activebroker.node.dataplane.stage import dead_letter_replay as replaying
 from activebroker.node.dataplane.stage.dead_letter_outbox import LetterOutbox
 from activebroker.node.dataplane.stage.dead_letter_replay import LetterReplay
 from activebroker.simulation.actors.dead_letters import LETTERS
+from activebroker.simulation.model.scenario import Fault, Scenario, Step
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED
@@ -56,6 +57,19 @@ def _(original):
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
 def test_each_event_comes_or_is_a_dead_letter_once(seed):
     assert run(draw(seed), record=False).violations == ()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_letters_that_a_recovery_does_not_roll_back_are_found(seed):
+    """The filter's broker dies before its first checkpoint."""
+    steps = (
+        Step(0.0, "open supplier"),
+        *(Step(0.1, "derive failing", choice=1, place=place) for place in (0, 1)),
+        Step(1.0, "publish", choice=4, times=4, over=0.2),
+    )
+    scenario = Scenario(seed, steps=steps, faults=(Fault(1.5, "crash", 1),))
+    kind = found(scenario, PLANTS["a failure that recovery repeats counts again"])
+    assert kind is not None and kind.startswith("letters")
 
 
 @pytest.mark.table
