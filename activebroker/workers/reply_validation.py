@@ -186,7 +186,7 @@ class ReplyValidator:
             return told
         _require(self.envelope.alignment is not None, "a watermark")
         counts, seconds = (
-            (told.waiting, told.before, told.released),
+            (told.waiting,),
             (told.idle_timeout, told.patience),
         )
         _require(all(0 <= each < LARGEST for each in counts), "a wrong count")

@@ -412,7 +412,8 @@ def test_a_filter_that_leaves_a_device_skips_what_it_has_finished_there(site: Si
     assert stored(failing) == [0, 1, 2, 3, 4]
 
 
-def test_the_open_letters_of_a_forgotten_device_are_not_replayed(site: Site) -> None:
+@pytest.mark.parametrize("moves", [False, True])
+def test_the_open_letters_of_a_forgotten_device_are_not_replayed(site: Site, moves: bool) -> None:
     failing = site.logged(lambda r: 1 / (r.n - 2) != 0, "failing")
     device, _ = Device(site, "a"), site.readings.supplier("b")
     device.send(2)
@@ -424,9 +425,12 @@ def test_the_open_letters_of_a_forgotten_device_are_not_replayed(site: Site) -> 
     with pytest.raises(ReplayFailed) as refusal:
         failing.errors.replay([1], timeout=1)
     assert refusal.value.details["supplier"] == "a"
+    if moves:
+        failing.move("hub")
     device.start()
     device.send(5)
-    assert stored(failing) == [0, 1, 2, 3, 4] and not failing.errors
+    assert failing.errors.replay() == 0 and stored(failing) == [0, 1, 2, 3, 4]
+    assert [each.in_doubt for each in failing.errors] == [True] * moves
 
 
 @pytest.mark.parametrize("moves", [False, True])

@@ -22,6 +22,7 @@ from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.roles import Partitioner
 from activebroker.directory.model.spools import devices_at, is_at_suppliers, key_of, prefix_of
 from activebroker.filters import Envelope
+from activebroker.matching.offers import NOTHING
 from activebroker.protocol.orders import PruneSpool, ReleaseInlet
 from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, later, of_suppliers
 from activebroker.protocol.stage_spec import Savepoint, StageSpec
@@ -62,7 +63,7 @@ def leaving(
     """A filter is about to move to these stages, without the devices that are `away`."""
     ledger, root = ledger_of(context, channel), channel.root
     if not channel.recovers:  # only a spool sends events again that it has had at its suppliers
-        spooled = root.devices.keys() | root.retired.keys()
+        spooled = root.devices.keys() | forgotten(root)
         ledger.commit(lambda span: supplier_in(span.stream) not in spooled)
     if can_leave(channel) and (settled := ledger.settled(away)):
         stages.update({node: replace(spec, settled=settled) for node, spec in stages.items()})
@@ -72,6 +73,11 @@ def left(context: Context, channel: Derived, away: list[str]) -> None:
     """A filter has moved without these devices, and gets their unacknowledged events again."""
     if away and not is_at_suppliers(channel):
         ledger_of(context, channel).expect_again(set(away))
+
+
+def forgotten(root: Root) -> list[str]:
+    """The devices that users have given up. They may still return with their spools."""
+    return [name for name, record in root.retired.items() if record.offer == NOTHING]
 
 
 def check_fit(context: Context, channel: Derived, envelope: Envelope, nodes: Iterable[str]) -> None:

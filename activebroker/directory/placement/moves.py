@@ -311,10 +311,11 @@ class Moves:
         got = yield from device_filters.received(context, channel.wanting if away else ())
         have = {inlet: of_suppliers(offsets, away) for inlet, offsets in got.items()}
         planned = plan_move(self._graph, self._me, channel, nodes, engine, body, spools, have)
+        away += device_filters.forgotten(channel.root) if is_at_suppliers(channel) else []
         device_filters.leaving(context, channel, away, planned.stages)
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
-        if channel.root.devices:
+        if channel.root.devices or away:
             context.recorder.update(channel)
             device_filters.left(context, channel, away)
             device_filters.prune(context, channel.root, planned.old_stages)

@@ -10,7 +10,7 @@ from activebroker.core.streams import supplier_in
 from activebroker.directory.engine import failure_reports, gaps
 from activebroker.directory.engine.changes import Ask, Attempt, AwaitStored, Calls, Change
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.engine.device_filters import absent, can_leave
+from activebroker.directory.engine.device_filters import absent, can_leave, forgotten
 from activebroker.directory.engine.ledgers import ledger_of
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived, Junction
@@ -245,8 +245,7 @@ def _due(
     ledger, away, root = ledger_of(context, channel), _away(context, channel), channel.root
     chosen = ledger.store.among(letter.number for letter in listed if letter.type)
     is_beside = any(map(is_at_suppliers, (channel, *channel.inner)))
-    forgotten = {e for e in root.retired if is_beside and root.outlet(e) is None} - {*root.complete}
-    undecided = ledger.undecided(away | forgotten)
+    undecided = ledger.undecided(away.union(forgotten(root) if is_beside else ()))
     if body.numbers is None:
         chosen -= ledger.doubted(_running(channel))
         # Another device lacks the state that is in the spool. Without any, the caller raises.

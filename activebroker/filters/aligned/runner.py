@@ -118,7 +118,7 @@ class AlignedRunner(FilterRunner):
         if (facts := context.facts) is None:
             return self._replay(items)
         result = RunResult(given=list(items))
-        before, self._silent = self._released(), []
+        self._silent = []
         if self._shared:
             self._set_clock(self._lane(SHARED), facts)
         for item, (name, (stream, _)) in zip(items, context.spans, strict=True):
@@ -133,7 +133,7 @@ class AlignedRunner(FilterRunner):
                 lane.frozen = facts.saves
             if not lane.frozen and not result.stopped:
                 self._release(lane, facts.closing, result)
-        result.standing = self._standing(facts, before, repeats=len(result.cuts) < len(cuts))
+        result.standing = self._standing(facts, repeats=len(result.cuts) < len(cuts))
         if len(result.cuts) < len(cuts):
             lane, last = self._lanes[SHARED], decoding.decode(cuts[-1], type=MergeCut)
             lacking = lane.aligner.counting() if lane.frozen else lane.aligner.lacking(last)
@@ -346,10 +346,7 @@ class AlignedRunner(FilterRunner):
         needed = self._quiet_needed(lane)
         return None if needed is None else max(timeout, needed)
 
-    def _released(self) -> int:
-        return sum(lane.aligner.merge.released for lane in self._lanes.values())
-
-    def _standing(self, facts: Facts, before: int, repeats: bool) -> Standing:
+    def _standing(self, facts: Facts, repeats: bool) -> Standing:
         lanes, timing = self._lanes.values(), self.timing
         heard = facts.heard
         pending = [
@@ -368,8 +365,6 @@ class AlignedRunner(FilterRunner):
             pending=bool(pending),
             silent=tuple(self._silent),
             unwanted=self._take_unwanted(),
-            before=before,
-            released=self._released(),
         )
         if not self._shared:
             return standing

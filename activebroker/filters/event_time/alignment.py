@@ -69,6 +69,3 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     # Once after a change, by supplier: the first and last sequence number of the waiting events
     # that only the version before has wanted.
     unwanted: dict[str, tuple[int, int]] = {}
-    # The events and ends of streams that it had taken in order before the work, and has now.
-    before: int = 0
-    released: int = 0

@@ -8,11 +8,14 @@ from scene_for_tests import FOUND_LOST, Scene, Source
 from activebroker.core.errors import Cause, ReplayFailed
 from activebroker.directory.model.dead_letter_ledger import KINDS
 from activebroker.filters import FIFOFilter
+from activebroker.filters.shipping.system_envelopes import pack_sink
 from activebroker.node.dataplane.stage import dead_letter_outbox as posting
 from activebroker.protocol.letters import MOST_BYTES, ReadLetters, ReplayLetters
-from activebroker.protocol.requests import OpenSupplier, Reconfigure
+from activebroker.protocol.requests import Derive, OpenSupplier, Reconfigure
 from activebroker.simulation.actors.dead_letters import Choosy, ChoosyCount, ChoosyLoop
-from activebroker.simulation.model.filters import Count, envelope_of
+from activebroker.simulation.jobs.publishers import connector
+from activebroker.simulation.model.filters import ITEM, KEY, Count, envelope_of
+from activebroker.simulation.model.systems import Store, StoreTarget
 
 
 class Flaky(FIFOFilter):
@@ -136,6 +139,26 @@ def test_an_overtaken_event_that_does_not_fail_again_keeps_its_letter(monkeypatc
     assert page(scene, derived).doubted == (1,)
     assert scene.ask("west", ReplayLetters(derived, 20.0)).succeeded == 0
     assert scene.ask("west", ReplayLetters(derived, 20.0, (1,))).succeeded == 1
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+def test_a_sink_keeps_the_letters_of_events_that_its_mark_covers(monkeypatch, has_committed):
+    scene = Scene()
+    store = scene.net.systems["out"] = Store()
+    source, envelope = scene.supplier("east", "A"), pack_sink(ITEM, key=KEY)
+    scene.ask("west", Derive("x", "out", envelope, "atlanta", "west", sink=connector("out", True)))
+    scene.net.run_for(2.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(StoreTarget, "write", lambda self, batch: [(0, "refused")])
+        source.publish(0)
+        scene.net.run_until(lambda: scene.directory.context.records.of("letter", "out"))
+    scene.net.network.cut("atlanta", "hub", 60)
+    scene.net.run_until(lambda: store.mark or not has_committed)
+    scene.net.crash("atlanta")
+    scene.net.run_for(FOUND_LOST)
+    assert scene.ask("west", ReplayLetters("out", 20.0)).succeeded == has_committed
+    scene.settle()
+    assert list(map(len, store.batches)) == [1] and not page(scene, "out").kept
 
 
 def test_a_letter_is_not_applied_again_after_a_supplier_has_died_in_its_replay():
