@@ -38,6 +38,7 @@ class SinkHandle(_Handle[blocking.SinkHandle]):
     status = awaited(blocking.SinkHandle.status)
     move = awaited(blocking.SinkHandle.move)
     wait = awaited(blocking.SinkHandle.wait)
+    gaps = awaited(blocking.SinkHandle.gaps)
 
     @property
     def errors(self) -> DeadLetters:

@@ -76,6 +76,10 @@ class Cause(StrEnum):
     LETTERS_DROPPED = "letters_dropped"  # the events have failed, and their letters are not kept
     FILTER_CHANGED = "filter_changed"  # the events met another version than they were sent to
     TABLE_CHANGED = "table_changed"  # they may meet other rows than before a recovery
+    FILTER_STOPPED = "filter_stopped"  # the events came while the filter was stopped
+    FILTER_REPAIRED = "filter_repaired"  # new code has repeated events whose results had left
+    STATE_UNSAVED = "state_unsaved"  # the filter continues without a state that it could not save
+    SINK_ENDED = "sink_ended"  # its source has continued for other consumers
     SEVERAL = "several"  # gaps with different causes were merged
     # Requests that are never carried out
     IS_LOG = "is_log"

@@ -7,6 +7,7 @@ Polling intervals and back-off stand beside the code that they pace.
 REQUEST_TIMEOUT = 60.0  # for the directory to answer; a move may come first
 QUERY_TIMEOUT = 10.0  # for a status, or another question that waits for no change
 PUBLISH_TIMEOUT = 60.0  # that a publisher waits for slow consumers
+STOPPED_FILTER_TIMEOUT = PUBLISH_TIMEOUT / 2  # that a stopped filter may block others
 CHANGE_TIMEOUT = 30.0  # for each phase of a move or an upgrade
 MOVE_DIAGNOSIS_TIMEOUT = 5.0  # more, to find the processes that delay a move
 FLUSH_DIAGNOSIS_TIMEOUT = 1.0  # more, to find a log that delays an acknowledgement

@@ -57,7 +57,7 @@ from activebroker.directory.model.graph import origins
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import Moves
-from activebroker.directory.recovery import dead_letters
+from activebroker.directory.recovery import dead_letters, stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
@@ -127,6 +127,7 @@ from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
 from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
 from activebroker.protocol.specs import Member
+from activebroker.protocol.stops import OutletFull, StageHalted
 from activebroker.protocol.tables import PinTables, SyncTable
 from activebroker.protocol.timers import DirectoryTimer
 from activebroker.protocol.totals import GatherTotals
@@ -405,6 +406,13 @@ class Directory:
                 remind(self.context, name)
             case "paths", int(number):
                 self._router_change.wait_no_more(number)
+            case "stopped", str(name):
+                ending = stopped_filters.end_subscriptions(self.context, self._wiring, name)
+                self._queue.submit_for(name, ending)
+            case "reopened", int(number):
+                for each in self.graph.with_outlet(number):
+                    release = stopped_filters.name_wanted(self.context, self._wiring, number)
+                    self._queue.submit_for(each.name, release)
             case "recover", str(name):
                 self._queue.submit_for(name, self._teardown.go_on(name))
 
@@ -476,6 +484,12 @@ class Directory:
             case FlowRefused(node, flow, outlet):
                 if node in self.members:
                     self.context.tell(node, FlowDropped(flow, outlet))
+            case StageHalted():
+                parts = self.context, self._wiring, self._queue
+                self._queue.submit_for(body.channel, stopped_filters.halted(*parts, source, body))
+            case OutletFull(outlet, name):
+                release = stopped_filters.outlet_full(self.context, self._wiring, outlet, name)
+                self._queue.submit_for(name, release)
             case StateRefused():
                 self._queue.submit_for(body.channel, self._teardown.refused(body))
             case ReviewWanted() | HoldWanted() | IdlenessAsked() | StallSeen():

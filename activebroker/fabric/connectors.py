@@ -41,11 +41,14 @@ from activebroker.io import Connector, Sink, Source, Url
 from activebroker.io.paced_sink import PacedSink
 from activebroker.io.schemes import SINKS, SOURCES, sink_at, source_at, url_of
 from activebroker.io.url import VARIABLE, identity
+from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.requests import CloseChannel, Derive
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import ConnectorSpec
 from activebroker.protocol.status import ConnectorStatus
+from activebroker.runtime import Gap
 from activebroker.runtime.connectors import factory
+from activebroker.runtime.consume.backlog import gap_of
 
 log = logging.getLogger(__name__)
 FIRST_LOOK, LAST_LOOK = 0.002, 0.1  # seconds between two looks at its status
@@ -178,6 +181,10 @@ class SinkHandle(_Handle):
     def errors(self) -> DeadLetters:
         """The events that the sink has refused."""
         return self._membership.failures(self.name)
+
+    def gaps(self) -> list[Gap]:
+        """Return the ranges of events that the sink may lack or repeat, as `Channel.gaps` does."""
+        return [gap_of(each) for each in self._membership.request(ReadGaps(self.name))]
 
     def move(self, to: str, *, timeout: float = 30.0) -> None:
         """Continue at another broker. Raises UnknownPlace, MoveFailed."""

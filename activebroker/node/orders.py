@@ -9,7 +9,7 @@ from typing import Any, assert_never
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import Cause, PayloadRefused, Unreachable
+from activebroker.core.errors import Cause, PayloadRefused, Unreachable, revive
 from activebroker.core.timeouts import SLOW_STORE, STORE_OPEN_TIMEOUT
 from activebroker.directory.engine.context import Done
 from activebroker.filters import Failure
@@ -51,6 +51,7 @@ from activebroker.node.log_lookups import Lookups
 from activebroker.node.moves import Moves
 from activebroker.node.switches import Switches
 from activebroker.node.totals import totals
+from activebroker.protocol.gaps import GapFound, GapRecord
 from activebroker.protocol.letters import FeedLetters
 from activebroker.protocol.messages import FailuresReported, StateRefused
 from activebroker.protocol.orders import (
@@ -101,6 +102,7 @@ from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import Offsets
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
+from activebroker.protocol.stops import StopStage
 from activebroker.protocol.tables import AwaitInput, SetKeys
 from activebroker.protocol.totals import ReportTotals
 from activebroker.protocol.watermarks import (
@@ -211,6 +213,8 @@ class Orders:
                 if stage is not None:
                     told = [*result.failures, *result.late_samples]
                     self._report(stage, told, len(result.failures) + result.late)
+                    if result.state_lost:
+                        self._report_lost_state(stage)
                     stage.done(result, cpu_seconds, seconds)
                     self._stages.runs.done(answer.stage, result, seconds)
             case StateRestored(stage_id):
@@ -232,6 +236,8 @@ class Orders:
                     stage.outbox.add([(each, None) for each in failures], 0, {}, {})
                 is_taken = stage.checkpointer.state is CheckpointState.TAKING
                 stage.checkpointer.fails |= is_taken or stage.changer.is_under_way
+                if not (is_taken or stage.changer.is_under_way or stage.spec.successor):
+                    self._report_lost_state(stage)  # in a move
             case StageChanged(_, state, error, blocks) if stage is not None:
                 self._plane.blocks.put(blocks)
                 self._stages.changed(stage, state, error)
@@ -301,6 +307,10 @@ class Orders:
                 return self._inlets.add(inlet, inlets)
             case CloseInlet(inlet, flows, reached):
                 self._inlets.complete(inlet, flows, reached)
+            case StopStage():
+                return self._stages.stop(order)
+            case AbandonInlet(inlet, error=error) if error is not None:
+                return self._inlets.abandon(inlet, revive(error))
             case AbandonInlet(inlet, reason, cause, channel):
                 return self._inlets.abandon(
                     inlet, Unreachable(reason, cause=cause, channel=channel)
@@ -458,6 +468,10 @@ class Orders:
             self._outlets.let_go(outlet)
         if outlet is None or not outlet.ended:
             self._context.effects.append(DrainSupplier(outlet_id, finished))
+
+    def _report_lost_state(self, stage: Stage) -> None:
+        gap = GapRecord(stage.spec.channel, Cause.STATE_UNSAVED.value)
+        self._context.send(self._context.directory, GapFound(gap), ())
 
     def _report(self, stage: Stage, failures: Sequence[Failure], count: int) -> None:
         """Tell the channel's owner which events its filter has lost, or some of them."""

@@ -22,6 +22,8 @@ def fired(node: Components, key: Timer) -> None:
             node.outlets.send_progress(number)
         case "held", int(number):
             node.outlets.holds.expire(number)
+        case "full", int(number):
+            node.outlets.holds.report_full(number)
         case "blocks":
             node.plane.blocks.sweep(() if node.directory is None else node.directory.blocks())
         case "ahead", str(channel):

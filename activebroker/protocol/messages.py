@@ -54,6 +54,7 @@ from activebroker.protocol.routing import (
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Checkpoint, Count, Cut, FlowSpec, Member, Offset
 from activebroker.protocol.stage_spec import StageSpec
+from activebroker.protocol.stops import OutletFull, StageHalted
 from activebroker.protocol.tables import PinTables, TablesPinned
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.protocol import (
@@ -265,6 +266,8 @@ ToDirectory = (
     | LettersPosted
     | FlowRefused
     | StateRefused
+    | StageHalted
+    | OutletFull
     | ReviewWanted
     | HoldWanted
     | IdlenessAsked
@@ -326,6 +329,8 @@ Body = (
     | OutletDrained
     | FlowRefused
     | StateRefused
+    | StageHalted
+    | OutletFull
     | ReviewWanted
     | HoldWanted
     | IdlenessAsked

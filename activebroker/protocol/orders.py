@@ -14,6 +14,7 @@ from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import FlowSpec, Horizon, LogInfo, Offset, Offsets, Request, Since
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import NodeStatus
+from activebroker.protocol.stops import StopStage
 from activebroker.protocol.tables import AwaitInput, SetKeys
 from activebroker.protocol.totals import OTHER, ReportTotals
 from activebroker.protocol.watermarks import (
@@ -25,6 +26,7 @@ from activebroker.protocol.watermarks import (
     Warn,
 )
 from derivation.protocol import (
+    Error,
     State,
 )
 
@@ -160,6 +162,8 @@ class FilterNotice(Request, frozen=True):
     filter: str
     lost: str = ""  # why
     closed: bool = False
+    # The events are not lost, but retained for these subscribers until the filter is repaired.
+    retained_for: tuple[str, ...] = ()
 
 
 class ClosingNotice(Request, frozen=True):
@@ -305,6 +309,7 @@ class AbandonInlet(Request, frozen=True):
     reason: str
     cause: str = ""  # of the subscription's error
     channel: str = ""  # whose filter or relay it was
+    error: Error | None = None  # instead of those three
 
     answer = Offsets
 
@@ -467,6 +472,7 @@ Order = (
     | AddInlets
     | CloseInlet
     | AbandonInlet
+    | StopStage
     | ReleaseInlet
     | Deploy
     | StartStage

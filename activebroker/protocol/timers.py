@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Literal
 
 DirectoryTimer = (
-    tuple[Literal["move", "paths"], int]
+    tuple[Literal["move", "paths", "reopened"], int]
     | tuple[Literal["lease", "returned", "replay", "recover", "resume", "copies", "sources"], str]
-    | tuple[Literal["tables"], str]
+    | tuple[Literal["tables", "stopped"], str]
 )
 Timer = (
     Literal["tick", "beat", "blocks", "awaited", "departure"]
@@ -15,5 +15,6 @@ Timer = (
         Literal["call", "idle", "log", "opening", "watermark", "batch", "progress", "held"], int
     ]
     | tuple[Literal["ahead"], str]
+    | tuple[Literal["full"], int]
     | DirectoryTimer
 )

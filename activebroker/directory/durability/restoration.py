@@ -18,7 +18,9 @@ from activebroker.directory.persistence.format import (
     CHANNEL,
     CHECKPOINT,
     CUT,
+    FLAG,
     GAPS,
+    KEEPS_PLACE,
     LARGE_STATE,
     LOADED,
     MOVED,
@@ -28,6 +30,7 @@ from activebroker.directory.persistence.format import (
     STATE,
     STRETCHES,
     SUBSCRIBER,
+    UNSAVED,
     Declaration,
     Derivation,
     LargeState,
@@ -131,6 +134,8 @@ def _derived(
         empty = NoCheckpoint.FRESH if isinstance(channel, Log) else Checkpoint({}, {}, {})
         channel.recovery.start = _checkpoint(records, name) or empty
         channel.recovery.stopped = stored.stopped
+        channel.recovery.keeps_place = stored.stopped and KEEPS_PLACE in records.of(FLAG, name)
+        channel.recovery.unsaved = UNSAVED in records.of(FLAG, name)
         if isinstance(channel, Partitioner):
             cuts = (decode(value, type=Cut) for value in records.of(CUT, name).values())
             channel.cuts = tuple(sorted(cuts, key=lambda cut: (cut.upto, cut.supplier)))
@@ -189,8 +194,10 @@ def _subscribers(records: Records, channel: Channel) -> list[int]:
 def _give_stage(context: Context, channel: Derived, stored: Derivation) -> None:
     """Give a filter that recovers a stage at no place, with flows from those above it."""
     graph = context.graph
-    if channel.recovers and not channel.stopped:
+    if channel.recovers and (channel.recovery.keeps_place or not channel.stopped):
         stage = graph.place(channel, UNPLACED, stored.engine)
+        if channel.stopped:
+            graph.remove_outlet(channel, stage.id)
         inlet = channel.parent.inlets[stage.id]
         inlet.beside = channel.at == SUPPLIER and channel.beside
         for outlet in () if channel.unfed else channel.parent.outlets.values():

@@ -71,7 +71,7 @@ class Resumption:
             if inlets:
                 channel.recovery.awaits, self._awaited[channel] = True, inlets
                 channel.recovery.expected = tuple(inlets)
-            if channel.stages:
+            if channel.stages and not channel.stopped:
                 self._waiting[channel] = inlets
                 self._scheduler.park(channel, "the fabric has restarted")
         for channel in reversed(restored):

@@ -141,6 +141,8 @@ class Pushdown:
         """Wait until all that suppliers have sent has passed a filter or relay, and those above it;
         with `backlogs`, all that they have published; see `AwaitBacklog` for `resent`. Returns
         whether it has by the time `until`; but each wait may take `per_hop` seconds."""
+        if made.recovery.keeps_place:
+            return True
         sources = made.sources if isinstance(made, Derived) else ()
         above: list[Made] = [each for each in sources if isinstance(each, Derived)]
         for each in above or self._relays(made):

@@ -2,7 +2,8 @@
 
 Nothing is retained for a sink that ends, which a source would take for an acknowledgement. So its
 commits wait while a closed sink still writes. If the sink gives up and was the only consumer, the
-source stops without a commit, and reads those events again for the next consumer.
+source stops without a commit, and reads those events again for the next consumer. Otherwise the
+source continues, and the sink has a gap.
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ import logging
 from collections.abc import Hashable, Iterator, Sequence
 from functools import partial
 
-from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
+from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded
 from activebroker.core.timeouts import LOG_LAST_WRITE_TIMEOUT
+from activebroker.directory.engine import gaps
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Root
+from activebroker.directory.model.output_progress import first_unsaved
 from activebroker.directory.model.roles import Sink
 from activebroker.protocol.orders import AwaitStageEnd, Undeploy
 
@@ -56,6 +59,9 @@ def stop_sources(context: Context, tops: Sequence[Channel]) -> None:
             root.idle_subscribers = [_identity(inlet) for _, inlet in inlets]
             root.void_runs = context.graph.stream(context.graph.last_id)
             context.set_timer(("sources", ""), 0.0)
+        else:
+            for sink in (each for each in sinks if root in upstream(each)):
+                _report_passed(context, root, sink)
 
 
 def awaits_consumer(context: Context, root: Root) -> bool:
@@ -64,6 +70,14 @@ def awaits_consumer(context: Context, root: Root) -> bool:
     if idle is not None and any(_identity(e) not in idle for _, e in _inlets(context, root)):
         root.idle_subscribers = None
     return root.idle_subscribers is not None
+
+
+def _report_passed(context: Context, root: Root, sink: Sink) -> None:
+    """Report that the positions of a channel's sources pass what a sink has not written."""
+    for outlet in (*root.outlets.values(), *root.left.values()):
+        if outlet.source and outlet.supplier:
+            first = first_unsaved(sink, outlet.supplier, outlet.stream)
+            gaps.report(context, sink, Cause.SINK_ENDED, outlet.supplier, first)
 
 
 def _await_end(context: Context, sink: Sink, node: str, stage: int) -> None:

@@ -1,7 +1,7 @@
 """Tells suppliers when a subscriber gives up events that an acknowledgement promises it has.
 
-Nothing is retained for a filter that is stopped, or for a log that is closed, so their suppliers
-are not held up. To a supplier that looks like an acknowledgement. So it hears of the loss first.
+Nothing is retained for a closed log, or for a stopped filter that has given up its place. To a
+supplier that looks like an acknowledgement. So it hears of the loss first.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.errors import ActiveBrokerError, Cause
 from activebroker.core.timeouts import LOG_LAST_WRITE_TIMEOUT, PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.changes import Calls
 from activebroker.directory.engine.context import Context
@@ -33,6 +33,13 @@ def upstream(channel: Channel) -> list[Root]:
         return [] if isinstance(channel, Junction) else [channel]
     sources = (each for each in channel.sources if not isinstance(each, Log))
     return list(dict.fromkeys(root for each in sources for root in upstream(each)))
+
+
+def retaining_path(channel: Channel) -> list[Channel]:
+    """The channels above a filter whose outlets wait for its acknowledgements."""
+    sources = channel.sources if isinstance(channel, Derived) else ()
+    waiting = (each for each in sources if not isinstance(each, Log))
+    return list(dict.fromkeys(above for e in waiting for above in (e, *retaining_path(e))))
 
 
 def is_kept(channel: Derived) -> bool:
@@ -62,7 +69,7 @@ def notices_for(context: Context, root: Root, outlet: Outlet, again: bool) -> Ca
         concerned = why or (again and not each.recovers)
         if concerned and root in upstream(each) and is_promised(context, each):
             each.recovery.trouble = why
-            calls.append((outlet.node, FilterNotice(outlet.id, each.name, why)))
+            calls.append((outlet.node, _notice(outlet, each, why)))
     return calls
 
 
@@ -71,7 +78,15 @@ def trouble_notices(context: Context, channel: Derived, why: str) -> Calls:
     if why and not is_promised(context, channel):
         return []
     channel.recovery.trouble = why
-    return [(each.node, FilterNotice(each.id, channel.name, why)) for each in _outlets(channel)]
+    return [(each.node, _notice(each, channel, why)) for each in _outlets(channel)]
+
+
+def _notice(outlet: Outlet, channel: Derived, why: str) -> FilterNotice:
+    path = (channel, *retaining_path(channel)) if channel.recovery.keeps_place else ()
+    is_reported = any(each.cause == Cause.FILTER_STOPPED for each in channel.whole.gaps)
+    if outlet.source and why == STOPPED and is_reported and not path:
+        why = ""  # the source continues for its other consumers
+    return FilterNotice(outlet.id, channel.name, why, retained_for=tuple(e.name for e in path))
 
 
 def release_stopped(context: Context, channel: Derived, stage: int, releases: Calls) -> None:
@@ -92,6 +107,7 @@ def _release(context: Context, channel: Derived, stage: int, releases: Calls) ->
 
 def saved(context: Context, made: Made, taken: CheckpointTaken) -> tuple[CheckpointTaken, Calls]:
     """A checkpoint as it is to be kept, and the calls that have to precede its acknowledgement."""
+    made.recovery.unsaved = taken.unsaved
     if not isinstance(made, Derived) or not context.records.durable or made.stopped:
         return taken, []
     why = UNSAVED if taken.unsaved and is_kept(made) else ""
@@ -111,6 +127,10 @@ def closing_notices(context: Context, top: Channel, waits: Callable[[str], bool]
         is_log = isinstance(each, Log)
         is_away = waits(each.name) and is_promised(context, each)
         outlets = _outlets(each) if is_log or is_away or each.recovery.trouble else []
+        if each.recovery.keeps_place:  # its retained events are dropped
+            calls += [
+                (o.node, FilterNotice(o.id, each.name, STOPPED)) for o in outlets if not o.source
+            ]
         if each.recovery.trouble and isinstance(top, Derived):
             calls += [(o.node, FilterNotice(o.id, each.name, closed=True)) for o in outlets]
         if not outlets or not (is_log or is_away):

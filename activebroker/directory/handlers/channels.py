@@ -46,6 +46,7 @@ from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Sequencer, Sink
 from activebroker.directory.model.type_versions import add_version, widest
 from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.directory.recovery import missed_input
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
@@ -193,6 +194,7 @@ class Channels:
             raise
         self._graph.add_outlet(channel, outlet)
         devices.opened(self._context, channel, body, stream)
+        missed_input.supplier_opened(self._context, channel, outlet, body.again)
         try:
             if body.again:
                 yield from self._wiring.pushdown.returned(channel, outlet, body.supplier)
@@ -238,10 +240,11 @@ class Channels:
             )
         if body.since is not None:
             channel = past_of(self._graph, channel, body.since)
-        if isinstance(channel, Derived) and channel.stopped and not channel.stages:
+        if isinstance(channel, Derived) and any(e.stopped and not e.outlets for e in channel.steps):
             raise FilterStopped(
                 f"The filter of channel {channel.name!r} was stopped: see its errors. Upgrade it, "
-                "or close the channel."
+                "or close the channel.",
+                cause=Cause.FILTER_STOPPED,
             )
         right = right_of(self._context.invited, body.node)
         interest, right = restricted(right, channel, body.interest)

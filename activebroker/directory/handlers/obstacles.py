@@ -15,6 +15,7 @@ from activebroker.directory.model.names import serving
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.redeployment import replaced_by
 from activebroker.directory.model.roles import awaited_broker
+from activebroker.directory.recovery import stopped_filters
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.relays.routed_channels import Routing
 from activebroker.protocol.letters import ReplayLetters
@@ -163,5 +164,6 @@ class Obstacles:
             relayed = [each.own for each in self._context.graph.relays_of(channel)]
             for outlet in (*channel.left.values(), *relayed):
                 if outlet.supplier == body.supplier and outlet.id not in channel.outlets:
+                    stopped_filters.want_name(self._context, channel, outlet)
                     return f"Events of the supplier {outlet.supplier!r} before are on their way"
         return None

@@ -48,6 +48,7 @@ from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch, Log, Merger, Sequencer, Sink
 from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.directory.recovery import stopped_filters
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.delta import difference, digests_of, outline, patched
 from activebroker.filters.shipping.next_version import history, version_of
@@ -112,7 +113,7 @@ def reconfigure(
     if body.envelope.table != channel.envelope.table:
         raise InvalidFilter(f"Channel {channel.name!r}: a table cannot be changed. Make a new one.")
     check_tables(context, body.envelope)
-    if not (upgrades and upgrades.is_dormant(channel)):
+    if not (upgrades and any(map(upgrades.is_dormant, channel.steps))):
         wait = await_repetition(context, wiring.pushdown, channel, body.envelope, body.patience)
         if (failure := (yield from wait)) is not None:
             raise _error(body, failure)
@@ -199,7 +200,8 @@ def _change_parts(
     partitioner takes the events of both versions; then that, and last the merger, whose envelope
     users see. Returns as `_change` does."""
     first, new, pushdown = merger.entry, body.envelope, wiring.pushdown
-    order = [*merger.branches, first, merger]
+    # A stopped group is first, since it holds the others back.
+    order = [*sorted(merger.branches, key=lambda each: not each.stopped), first, merger]
     dormant = [e for e in order if upgrades and upgrades.is_dormant(e)]
     relays = _relays(wiring.graph, first)
     if not dormant:
@@ -245,6 +247,10 @@ def _change(
 ) -> Change[Failure | None]:
     """Widen, change, and narrow. Returns what went wrong, None if nothing did."""
     graph, pushdown = wiring.graph, wiring.pushdown
+    if channel.recovery.keeps_place:
+        return Failure(Cause.CLOSED, f"{STAYS}: its filter has ended. Upgrade it")
+    if channel.recovers:
+        yield from stopped_filters.make_way(context, wiring, channel)
     feeds = [(outlet, flows) for outlet, flows in graph.feeds(channel) if flows]
     relays = _relays(graph, channel)
     wide = _wide(graph, channel, envelope)

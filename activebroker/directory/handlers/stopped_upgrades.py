@@ -12,24 +12,37 @@ from functools import reduce
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, Cause
+from activebroker.directory.engine import gaps
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.supplier_notices import retaining_path, trouble_notices
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.upgrades import STAYS, Failure, accept, refusal, will_count
 from activebroker.directory.logs.histories import ask_again
 from activebroker.directory.logs.replays import read_on
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint
+from activebroker.directory.model.output_progress import first_unsaved, unrepeated
 from activebroker.directory.model.parts import CONSUMER, SPARK, Stage
 from activebroker.directory.model.roles import Log, Partitioner
 from activebroker.directory.model.stage_specs import stage_spec
-from activebroker.directory.recovery import dead_letters
+from activebroker.directory.recovery import dead_letters, missed_input, stopped_filters
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.filters import Envelope
 from activebroker.matching import EVERYTHING
-from activebroker.protocol.orders import ChangeStage, Deploy, ReleaseInlet, SetPredicate, Undeploy
+from activebroker.protocol.numbered import is_numbered
+from activebroker.protocol.orders import (
+    ChangeStage,
+    Deploy,
+    ForgetSubscriber,
+    ReleaseInlet,
+    SetPredicate,
+    Undeploy,
+)
 from activebroker.protocol.specs import UNPLACED, Checkpoint, Offsets, later
+
+CATCH_UP = 2.0  # seconds
 
 
 class StoppedUpgrades:
@@ -77,8 +90,15 @@ class StoppedUpgrades:
             channel.next = None
         if failure is not None:
             return failure
-        stopped = channel.stopped
-        if stopped:
+        yield from stopped_filters.end_subscriptions(self._context, self._wiring, channel.name)
+        resumes = channel.recovery.keeps_place
+        stopped = channel.stopped and not resumes
+        if not stopped:
+            yield from self._report_recount(channel)
+        if resumes:
+            yield from self._resume(channel)
+        elif stopped:
+            before = yield from missed_input.report_all(self._context, channel)
             yield from self._begin_anew(channel)
             logs = (each for each in graph.children(channel) if isinstance(each, Log))
             for log in [each for each in logs if each.stopped and not each.closed]:
@@ -94,6 +114,10 @@ class StoppedUpgrades:
         yield from self._teardown.recover(channel, lost, prefers=node)
         if stopped:
             yield from self._wiring.connect(channel.parent, graph.feeding_inlets(channel))
+            yield from missed_input.report_all(self._context, channel, before)
+        missed_input.forget(self._context, channel)
+        if resumes:  # so that a subscription that follows the call begins after a short backlog
+            yield from pushdown.flush(channel, self._context.now + min(patience, CATCH_UP))
         return None
 
     def _places(self, channel: Derived) -> list[str]:
@@ -134,6 +158,36 @@ class StoppedUpgrades:
         yield from self._wiring.tidy([(node, Undeploy(id, discard=True))])
         return None if channel.envelope is change.envelope else failure
 
+    def _resume(self, channel: Derived) -> Change[None]:
+        """Prepare the recovery of a filter that has kept its place."""
+        missed_input.report_lost(self._context, channel)
+        # The publisher of a numbered batch has had an error, and repeats the batch itself.
+        batches = [e for e in channel.parent.left.values() if is_numbered((e.stream, 0))]
+        yield from self._wiring.tidy(
+            (e.node, ForgetSubscriber(e.id, channel.name)) for e in batches
+        )
+        channel.recovery.stopped = channel.recovery.keeps_place = False
+        self._context.recorder.update(channel)
+        yield from self._wiring.tidy(trouble_notices(self._context, channel, ""))
+
+    def _report_recount(self, channel: Derived) -> Change[None]:
+        """Report the results that are recognised by their count, and that the new code repeats."""
+        graph, recovery = self._graph, channel.recovery
+        below = (each for each in graph.below(channel) if channel in retaining_path(each))
+        counts = any(not each.sequenced and unrepeated(graph, each) for each in below)
+        if channel.wanting and not channel.hidden and (counts or not channel.sequenced):
+            asked = ((each.node, ReleaseInlet(each.id, ())) for each in channel.wanting)
+            had = yield from Attempt[Offsets](self._wiring.to_members(asked))
+            recovery.delivered = reduce(later, filter(None, had), recovery.delivered)
+            self._report_unrepeated(channel, False, True)
+
+    def _report_unrepeated(self, channel: Derived, *repeated: bool) -> None:
+        """Report the events after the checkpoint whose results have left."""
+        for name, (stream, _) in unrepeated(self._graph, channel).items():
+            span = name, first_unsaved(channel, name, stream)
+            for each in repeated:
+                gaps.report(self._context, channel, Cause.FILTER_REPAIRED, *span, repeated=each)
+
     def _begin_anew(self, channel: Derived) -> Change[None]:
         """Nothing was retained for a filter that is stopped. It subscribes anew, and counts on from
         what its subscribers have."""
@@ -148,6 +202,9 @@ class StoppedUpgrades:
         dead_letters.begun_anew(self._context, channel)
         before = channel.checkpoint or Checkpoint({}, {}, {})
         outputs = reduce(later, [*filter(None, had), channel.recovery.delivered], before.outputs)
+        if isinstance(channel.parent, Log) and not channel.sequenced:  # it reads them again
+            channel.recovery.delivered = outputs
+            self._report_unrepeated(channel, True)
         if isinstance(channel, Partitioner):  # it catches up with each key group by its cuts
             outputs = before.outputs
         channel.recovery.start = Checkpoint(before.state, before.inputs, outputs)

@@ -10,6 +10,7 @@ from activebroker.filters import Envelope
 from activebroker.protocol.history import Answer
 from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offsets, Replay
 from activebroker.protocol.tables import Stretch
+from derivation.protocol import Error
 
 
 @dataclass(slots=True)
@@ -50,6 +51,10 @@ class Recovery:
     start: Checkpoint | NoCheckpoint = NoCheckpoint.FRESH
     durable: bool = False  # its fabric has data directories
     stopped: bool = False  # by an error, so that it does not continue anywhere
+    keeps_place: bool = False  # although it is stopped: see `recovery/stopped_filters.py`
+    error: Error | None = None  # that has stopped it, until its subscriptions have that
+    released: set[int] = field(default_factory=set)  # closed outlets that it is asked to release
+    unsaved: bool = False  # its last checkpoint lacks a state that could not be pickled
     trouble: str = ""  # why it keeps no events, as reported to suppliers: see `supplier_notices.py`
     born: int = 0  # stages up to this id were of earlier channels
     fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more

@@ -340,7 +340,9 @@ class Graph:
         """Let the stages be at no node; their flows stay, since they will be needed again."""
         for stage in made.stages.values():
             inlet = made.parent.inlets[stage.id]
-            stage.node = made.outlets[stage.id].node = inlet.node = UNPLACED
+            stage.node = inlet.node = UNPLACED
+            if stage.id in made.outlets:  # a stopped filter has none
+                made.outlets[stage.id].node = UNPLACED
 
     def displace(self, made: Made, stage_id: int) -> None:
         """Take a stage out again, with all flows into and out of it."""

@@ -27,6 +27,8 @@ CHANNEL = "channel"
 CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
 SUBSCRIBER, ABSENT, RETURNED, SHARED = "subscriber", "absent", "returned", "shared"
 CUT = "cut"
+FLAG, KEEPS_PLACE, UNSAVED = "flag", "keeps place", "unsaved"  # a kind, and its names
+UNFILTERED = "unfiltered"
 GAPS = "gaps"  # all `GapRecord`s of a channel
 ANSWER = "answer"  # an `Answer` to a filter, by supplier
 DEVICE = "device"  # a `Device`, by supplier
@@ -87,6 +89,18 @@ class Output(msgspec.Struct, frozen=True):
     upto: Offset
     type: TypeDescription | None
     buffers: tuple[bytes, ...]
+
+
+class Unfiltered(msgspec.Struct, frozen=True):
+    """A supplier whose events a stopped filter has yet to get; without a name, any supplier."""
+
+    channel: str = ""
+    name: str = ""
+    stream: int = 0
+    node: str = ""
+    incarnation: int = 0
+    era: int = 0  # in which it was opened; see `Graph.era`
+    rereads: bool = False  # a source, spool or numbered batch: another process sends it again
 
 
 class Progress(msgspec.Struct, frozen=True, omit_defaults=True):

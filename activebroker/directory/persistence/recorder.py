@@ -19,7 +19,9 @@ from activebroker.directory.persistence.format import (
     CHANNEL,
     CHECKPOINT,
     CUT,
+    FLAG,
     GAPS,
+    KEEPS_PLACE,
     LARGE_STATE,
     LOADED,
     MOVED,
@@ -30,6 +32,7 @@ from activebroker.directory.persistence.format import (
     STREAMS,
     STRETCHES,
     SUBSCRIBER,
+    UNSAVED,
     Declaration,
     Derivation,
     LargeState,
@@ -104,6 +107,9 @@ class Recorder:
         if envelope is not code:
             self._records.put(CODE, channel.name, "", encoded(envelope))
         self._known[channel] = declaration, envelope
+        if isinstance(channel, Derived):
+            flags = {KEEPS_PLACE: channel.recovery.keeps_place, UNSAVED: channel.recovery.unsaved}
+            self._records.replace(FLAG, channel.name, {n: encode(True) for n in flags if flags[n]})
 
     def forget(self, channel: Channel) -> None:
         """A channel has ended."""

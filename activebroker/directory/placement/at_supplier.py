@@ -102,7 +102,7 @@ class SupplierPlacement:
     def _is_beside(self, child: Derived) -> bool:
         """Whether a filter runs, or is to run, wherever the parent channel has an outlet."""
         waits = self._scheduler.waits(child.parent.name) or self._scheduler.waits(child.name)
-        return child.at == SUPPLIER and not child.closed and not waits
+        return child.at == SUPPLIER and not (child.closed or waits or child.recovery.keeps_place)
 
     def _beside(self, child: Derived) -> Change[None]:
         """Put a filter beside each supplier that has none yet."""

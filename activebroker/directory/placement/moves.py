@@ -42,13 +42,14 @@ from activebroker.directory.model.roles import Log, Partitioned, Partitioner, Si
 from activebroker.directory.model.spools import is_at_suppliers
 from activebroker.directory.placement.rescaling import rescaled
 from activebroker.directory.placement.state_precopy import copy_ahead
+from activebroker.directory.recovery import stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.relay_removal import RelayRemoval
 from activebroker.directory.recovery.restart import Refusals, Restart
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Move, Offload
-from activebroker.protocol.specs import SINK, of_suppliers
+from activebroker.protocol.specs import SINK, UNPLACED, of_suppliers
 from activebroker.protocol.status import NodeStatus
 from derivation.initiator import GivenUp, InitiatorState
 from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, Started
@@ -217,6 +218,7 @@ class Moves:
                 f"Channel {channel.name!r} is not derived, there is no filter to move. To hand a "
                 "supplier's fan-out to a broker use supplier.offload(to=...)."
             )
+        stopped_filters.check_move(self._graph, channel)
         for child in self._graph.children(channel):
             if isinstance(child, Partitioner) and child.at == SUPPLIER and not child.closed:
                 beside = self._graph.children(child)[0].at  # users cannot be asked to move it
@@ -304,6 +306,7 @@ class Moves:
         """Move a filter to the nodes of a place. Raises MoveFailed."""
         context, spools = self._context, {}
         device_filters.check_leaving(context, channel)
+        yield from stopped_filters.make_way(context, self._wiring, channel)
         if body.to == SUPPLIER and is_at_suppliers(channel.parent):
             device_filters.check_fit(context, channel, channel.envelope, nodes)
             spools = {n: self._members[n] for n in nodes if device_filters.has_spool(context, n)}
@@ -356,7 +359,7 @@ class Moves:
     def _served(self, outlet: Outlet) -> list[Flow]:
         """The flows that can be handed over. Flows inside a node stay: they use no link. So do
         those that read a spool's history."""
-        flows = self._graph.out_of(outlet.id)
+        flows = [f for f in self._graph.out_of(outlet.id) if f.inlet.node != UNPLACED]
         return [f for f in flows if f.crosses and not (f.inlet.relays or f.inlet.start)]
 
     def _source(self, channel: Channel, own: Outlet, consumers: tuple[str, ...] | None) -> Outlet:

@@ -20,6 +20,7 @@ from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
 from activebroker.directory.model.roles import Keeper, Log, Sink
 from activebroker.directory.model.spools import devices_at, is_at_suppliers
+from activebroker.directory.recovery import stopped_filters
 from activebroker.events import projection_of
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.letters import (
@@ -171,7 +172,7 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
         text = f"Not all dead letters of channel {channel.name!r} were replayed: {why}."
         return ReplayFailed(text, cause=cause, channel=channel.name)
 
-    if channel.stopped:
+    if any(each.stopped for each in channel.steps):
         raise failure("an error has stopped its filter. Upgrade it first", Cause.FILTER_FAILED)
     # A filter that was recovered first makes again what it had made, of the same states. And
     # a stream is not over here while a log above has yet to send its last events.
@@ -201,6 +202,8 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
     by_part: dict[Derived, list[Letter]] = {}
     for letter in fitting:
         by_part.setdefault(parts.get(letter.part, channel), []).append(letter)
+    for part in (each for each in by_part if each.recovers):
+        yield from stopped_filters.make_way(context, wiring, part)
     if not all(each.stages for each in by_part):
         raise failure(
             "its filter runs at its suppliers, and there is none. Open a supplier, or move the "

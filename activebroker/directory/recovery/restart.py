@@ -19,6 +19,7 @@ from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded, Unreachable
 from activebroker.core.timeouts import CANDIDATE_PROBE_TIMEOUT
+from activebroker.directory.engine import gaps
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
@@ -190,6 +191,8 @@ class Restart:
             self._graph.displace(made, stage_id)
         if isinstance(made, Derived):
             dead_letters.recovered(self._context, made)
+            if made.recovery.unsaved:
+                gaps.report(self._context, made, Cause.STATE_UNSAVED)
             self._relocate(made, stage.node)
         else:
             _relocate_relay(made, stage.node, inlets, received)

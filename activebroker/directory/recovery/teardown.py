@@ -38,7 +38,7 @@ from activebroker.directory.model.lost_subscriptions import remember_lost
 from activebroker.directory.model.output_progress import bequeath
 from activebroker.directory.model.parts import SUPPLIER, Stage
 from activebroker.directory.model.roles import Log, awaited_broker
-from activebroker.directory.recovery import dead_letters
+from activebroker.directory.recovery import dead_letters, missed_input, stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.drain import drain
 from activebroker.directory.recovery.restart import Stages
@@ -121,7 +121,7 @@ class Teardown:
         def is_idle(each: Channel) -> bool:
             if not isinstance(each, Derived):
                 return False
-            return each.name in self._scheduler.parked or (each.stopped and not each.stages)
+            return each.name in self._scheduler.parked or (each.stopped and not each.outlets)
 
         def is_cut_off(each: Channel) -> bool:
             return is_idle(each) or (
@@ -212,6 +212,8 @@ class Teardown:
         alone = len(channel.stages) == 1  # else each stage has the streams of its own node
         # A filter is recovered as a whole, and from now on the events of this stage are missing.
         channel.recovery.stopped = alone or channel.recovers
+        if channel.recovers and not channel.closed:
+            missed_input.track(self._context, channel)
         self._context.recorder.update(channel)
         for node, notice in lost_logs(self._graph, channel, f"{channel.name!r} was stopped"):
             self._context.ask(node, notice)
@@ -382,6 +384,17 @@ class Teardown:
     def _shelve(self, channel: Derived, reason: str, cause: str) -> Change[None]:
         """A stored filter cannot continue: it gets no more events, and keeps its records."""
         log.warning("the filter of channel %r is stopped: %s", channel.name, reason)
+        if stopped_filters.can_keep_place(self._context, channel):
+            yield from stopped_filters.keep_place(self._context, self._wiring, channel)
+        elif not channel.recovery.keeps_place:
+            yield from self._disconnect(channel)
+        for each in (each for each in channel.wanting if each.makes is None):
+            ending = AbandonInlet(each.id, reason, cause, channel.name)
+            yield from self._wiring.tidy([(each.node, ending)])
+            yield from self._wiring.remove_inlet(channel, each.id)
+
+    def _disconnect(self, channel: Derived) -> Change[None]:
+        missed_input.track(self._context, channel)
         channel.recovery.stopped = True
         self._context.recorder.update(channel)
         yield from self._wiring.tidy(
@@ -395,10 +408,6 @@ class Teardown:
         yield from self._wiring.remove_stages(channel)
         yield from self._wiring.tidy(calls)
         channel.left.clear()
-        for each in (each for each in inlets if each.makes is None):
-            ending = AbandonInlet(each.id, reason, cause, channel.name)
-            yield from self._wiring.tidy([(each.node, ending)])
-            yield from self._wiring.remove_inlet(channel, each.id)
 
     def go_on(self, name: str) -> Change[None]:
         """Try again to recover a filter or relay that had to wait."""

@@ -42,6 +42,11 @@ PAUSE = 0.02  # seconds at most, between two groups of channels
 # Of a channel, to an invited member that is neither its author nor its admin.
 SHOWN = "name", "type", "parent", "branches", "at", "filter", "closed", "routing", "role"
 
+STOPPED = {  # by whether the filter keeps its place
+    True: "it is stopped, and its input is retained until it is upgraded",
+    False: "it is stopped, and misses its input until it is upgraded",
+}
+
 
 def channel_rows(
     context: Context, caller: str, waits: Mapping[str, str], keys: Mapping[str, str]
@@ -183,6 +188,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         answers=()
         if channel.outer or channel.closed
         else tuple(a for e in channel.heads for a in answers_to(e.parent, e)),
+        waits=STOPPED[channel.recovery.keeps_place] if channel.stopped else "",
         unstarted=WAITS if waits_for_consumer(channel) else "",
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import ActiveBrokerError, FilterStopped, LogUnavailable
+from activebroker.core.errors import ActiveBrokerError, Cause, FilterStopped, LogUnavailable
 from activebroker.node.dataplane.acknowledgement_trace import Passage
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.plane import Plane
@@ -72,6 +72,8 @@ class Syncs:
             pending = [] if error else wait.passage.pending(hurries=wait.id is not None)
             if outlet.id in self.ended:  # the directory tells it nothing more
                 error = next((_stopped(each) for each in pending if each.error), error)
+            if outlet.stopped_below and (pending or is_owed) and not outlet.is_source:
+                error = error or self._held_up(outlet)
             if error or not (pending or wait.closing or is_owed):
                 self._answer(outlet, wait, error)
                 continue
@@ -167,7 +169,10 @@ class Syncs:
     def _note_filter(self, outlet: Outlet, notice: FilterNotice) -> None:
         required, name = self._logs.setdefault(outlet.id, {}), notice.filter
         known = required.get(name)
-        if notice.lost:
+        outlet.stopped_below.pop(name, None)
+        if notice.retained_for:
+            outlet.stopped_below[name] = notice.retained_for
+        elif notice.lost:
             required.setdefault(name, _FILTER)
             self._lacks(outlet, name, self._first_unsure(outlet), notice.lost)
         elif known is None:
@@ -238,6 +243,17 @@ class Syncs:
             logs[name] = replace(logs[name], lacks=seq, why=why)
             if not logs[name].is_filter:  # the directory reports those, once for all suppliers
                 log.warning("%s", self._refusal(outlet, seq + 1))
+
+    def _held_up(self, outlet: Outlet) -> FilterStopped:
+        name, first = next(iter(outlet.stopped_below)), self._first_unsure(outlet)
+        return FilterStopped(
+            f"The filter of channel {name!r} was stopped: see the channel's errors. This process "
+            f"retains the events of supplier {outlet.supplier!r} from sequence number {first:,} "
+            "on, so do not publish them again. Upgrade the filter, and flush again.",
+            cause=Cause.HELD_UP,
+            channel=name,
+            first=first,
+        )
 
     def _refusal(self, outlet: Outlet, upto: int) -> ActiveBrokerError | None:
         """Why the events before a sequence number cannot be acknowledged, if so."""

@@ -1,22 +1,30 @@
-"""Suppliers that an aligned filter lets wait, since they are far ahead of another one."""
+"""Outlets that filters hold back: an aligned filter for a supplier that is far ahead of another
+one, and a stopped filter by the events that are retained for it."""
 
 from __future__ import annotations
 
 import logging
 
-from activebroker.core.timeouts import SUPPLIER_HOLD_TIMEOUT
+from activebroker.core.timeouts import STOPPED_FILTER_TIMEOUT, SUPPLIER_HOLD_TIMEOUT
+from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.effects import CancelTimer, SetTimer
+from activebroker.protocol.specs import Offset
+from activebroker.protocol.stops import OutletFull
 from activebroker.protocol.watermarks import HoldSupplier
 
 log = logging.getLogger(__name__)
+
+LOOKS = 6  # at a full outlet, before it is reported
 
 
 class Holds:
     def __init__(self, plane: Plane) -> None:
         self._plane = plane
         self._warned: dict[int, bool] = {}  # by outlet that has had a timer
+        self._full: dict[int, dict[str, Offset]] = {}  # `full_for`, when the timer was set
+        self._looks: dict[int, dict[str, int]] = {}  # how often each was full since
 
     def hold(self, order: HoldSupplier) -> None:
         if (outlet := self._plane.outlets.get(id := order.outlet)) is None:
@@ -39,6 +47,30 @@ class Holds:
             self._plane.touch(id)
             outlet.release()
 
+    def watch(self, outlet: Outlet) -> None:
+        """Start a timer if an outlet retains all that it may."""
+        if outlet.id not in self._full and not outlet.ended and (full := outlet.full_for):
+            self._full[outlet.id] = full
+            self._plane.context.effects.append(
+                SetTimer(("full", outlet.id), STOPPED_FILTER_TIMEOUT / LOOKS)
+            )
+
+    def report_full(self, id: int) -> None:
+        """Report the subscribers that have acknowledged nothing for all `LOOKS`."""
+        before, context = self._full.pop(id, {}), self._plane.context
+        counts = self._looks.pop(id, {})
+        if (outlet := self._plane.outlets.get(id)) is None:
+            return
+        for name, oldest in outlet.full_for.items():
+            if before.get(name) == oldest:
+                count = self._looks.setdefault(id, {})[name] = counts.get(name, 0) + 1
+                if count >= LOOKS:
+                    context.send(context.directory, OutletFull(id, name), ())
+        self.watch(outlet)
+
     def remove(self, id: int) -> None:
+        self._looks.pop(id, None)
+        if self._full.pop(id, None):
+            self._plane.context.effects.append(CancelTimer(("full", id)))
         if self._warned.pop(id, None) is not None:
             self._plane.context.effects.append(CancelTimer(("held", id)))

@@ -11,7 +11,6 @@ from activebroker.core.errors import (
     Cause,
     FilterStopped,
     ProtocolError,
-    Unreachable,
     flatten,
     revive,
 )
@@ -125,7 +124,7 @@ class Inlets:
                 stage.outlet.let_go()  # no filter of the channel will continue elsewhere
             self._after(inlet)
 
-    def abandon(self, id: int, error: Unreachable) -> Offsets:
+    def abandon(self, id: int, error: ActiveBrokerError) -> Offsets:
         """What fed a subscription is gone: end it, and return how far it has come."""
         if (inlet := self._plane.inlets.get(id)) is None or id in self._plane.stages:
             return {}

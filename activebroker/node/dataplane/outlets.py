@@ -449,6 +449,7 @@ class Outlets:
 
     def _wait_if_blocked(self, outlet: Outlet) -> None:
         """If a supplier's outlet is not ready, remember to tell its user when it is."""
+        self.holds.watch(outlet)
         if outlet.supplier is not None and not outlet.ready:
             self.blocked[outlet.id] = None
             self.blocked_since.setdefault(outlet.id, self._context.now)

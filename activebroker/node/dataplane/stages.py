@@ -45,6 +45,7 @@ from activebroker.protocol.roles import LogRole, RelayRole
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import NOWHERE, Offsets
 from activebroker.protocol.stage_spec import StageSpec
+from activebroker.protocol.stops import StageHalted, StopStage
 from activebroker.protocol.totals import OTHER
 from activebroker.protocol.watermarks import ReportBehind, StallSeen
 from derivation.protocol import State, Ties
@@ -151,6 +152,21 @@ class Stages:
     def _tell_end(self, id: int, failure: str) -> None:
         for ended in self._ends.pop(id, ()):
             ended(failure)
+
+    def stop(self, order: StopStage) -> bool:
+        """End a halted stage. Returns whether there was one."""
+        stage = self._plane.stages.get(order.stage)
+        if stage is None or stage.outlet.ended or (error := stage.termination.error) is None:
+            return False
+        if order.resumes:
+            for flow in [each for each in stage.outlet.flows.values() if each.feeds_stage]:
+                stage.outlet.close(flow.spec.id)
+            stage.outlet.lift_credit()
+        stage.stop(error)
+        self._plane.touch(order.stage)
+        if order.resumes:
+            self.remove(order.stage, goes_on=True)
+        return True
 
     def discard(self, id: int) -> None:
         """Drop a stage with all that its outlet still has: another place makes that again."""
@@ -353,7 +369,12 @@ class Stages:
         return_credit(self._plane, stage)
         if stage.checkpointer.take_haste():
             stage.outlet.hurry()
-        self._post(stage, gone=stage.outlet.ended)
+        error = stage.termination.error
+        self._post(stage, gone=stage.outlet.ended or error is not None)
+        if error is not None and not stage.termination.is_reported:
+            stage.termination.is_reported = True
+            halted = StageHalted(stage.spec.channel, stage.spec.id, error)
+            self._context.send(self._context.directory, halted, ())
         if cuts := stage.output.take_cuts():
             made = CutsMade(stage.spec.channel, stage.spec.id, cuts)
             self._context.send(self._context.directory, made, ())

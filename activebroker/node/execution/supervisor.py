@@ -133,6 +133,7 @@ class Supervisor:
         self._forgot = False  # the history has grown too long without a snapshot
         self._is_tentative = False  # the last job of the history may be done anew
         self._notes: list[Failure] = []  # for the next result
+        self._state_lost = False  # one of them says so
         self._transformer: tuple[Transformer | None, float] | None = None
         self._streams: dict[str, Batch] = {}  # an empty batch of each that it has transformed
 
@@ -314,6 +315,7 @@ class Supervisor:
 
     def _with_notes(self, done: WorkDone) -> WorkDone:
         notes, self._notes = self._notes, []
+        done.result.state_lost, self._state_lost = self._state_lost, False
         done.result.failures[:0], done.result.rows[:0] = notes, [None] * len(notes)
         return done
 
@@ -457,6 +459,7 @@ class Supervisor:
             if envelope.on_error == "stop" or envelope.alignment or envelope.shares:
                 raise self._without_state(lost)
             self._notes.append(self._failure(self._without_state(lost)))
+            self._state_lost = True
         if self._forgot:
             self._history, self._bytes, self._forgot = [], 0, False
         self._seated = envelope

@@ -38,7 +38,7 @@ def drained(node: Node, supplies: Supplies) -> bool:
         all(buffer.empty for buffer in list(supplies.buffers.values()))
         and not any(stage.busy for stage in node.plane.stages.built.values())
         and all(
-            outlet.ready and not (outlet.supplier and outlet.unacknowledged)
+            outlet.ready and not (outlet.supplier and outlet.expects_acknowledgement)
             for outlet in node.plane.outlets.values()
         )
         and not any(  # a supplier that will be back waits for what filters beside it have made

@@ -82,7 +82,7 @@ class Excuse(StrEnum):
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
     REPEATED = "events: sent again, and reach a subscription by a new way"
     DROPPED = "events: dropped by a full spool after a lost node had sent them"
-    REVIVED = "events: missed by a stopped filter that an upgrade restarts"
+    STOP_REPORTED = "reported: the gap of a stopped filter"
     AHEAD = "events: a lost consumer was ahead of a keyed state"
 
 
@@ -144,6 +144,8 @@ class Allowance:
                 return Excuse.CANNOT_LOAD
             case Cause.NO_LOG if self._world.era and self._world.spools:  # no device is back yet
                 return Excuse.STATE_LOST
+            case Cause.FILTER_STOPPED if world.killers or world.costly:
+                return Excuse.ENDED_BEFORE
             case Cause.NO_LOG if self._lost_its_log(str(error.details.get("channel"))):
                 return Excuse.MISTAKE
             case Cause.REFUSED if self._read_damage(str(error.details.get("channel"))):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from activebroker.core.errors import ActiveBrokerError, FilterStopped, LogUnavailable
+from activebroker.core.errors import ActiveBrokerError, Cause, FilterStopped, LogUnavailable
+from activebroker.protocol.gaps import GapRecord
 from activebroker.simulation.checks.allowance import Allowance, Excuse
+from activebroker.simulation.checks.gaps import is_told, reported
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.publishers import Origin, Publisher
 from activebroker.simulation.jobs.readers import Reader
@@ -21,8 +23,15 @@ class Losses:
         """Why some events of a publisher may be missing."""
         if self._world.era:
             return Excuse.STATE_LOST
-        if self._chain.revived:
-            return Excuse.REVIVED
+        return self._cause(own) or (Excuse.STOP_REPORTED if self.stop_gaps(own) else None)
+
+    def stop_gaps(self, own: Publisher) -> list[GapRecord]:
+        """The gaps of stopped filters that were reported for a publisher."""
+        causes = Cause.FILTER_STOPPED, Cause.FILTER_REPAIRED
+        gaps = (gap for link in self._chain.links for gap in reported(self._world, link.kind))
+        return [each for each in gaps if each.cause in causes and each.supplier in ("", own.name)]
+
+    def _cause(self, own: Publisher) -> Excuse | None:
         if own.spooled and not self.is_cut(own):
             is_unsure = own.spooled.dropped & own.spooled.fed and self.was_away(own)
             return Excuse.DROPPED if is_unsure else None
@@ -47,6 +56,9 @@ class Losses:
 
     def may_lack(self, origin: Origin) -> bool:
         excuse = self.excuse(own := origin.publisher)
+        is_reported = is_told(self.stop_gaps(own), own.name, origin.number)
+        if is_reported or excuse is Excuse.STOP_REPORTED:
+            return is_reported
         if excuse is Excuse.CUT:
             return origin.number >= own.acknowledged
         if excuse is Excuse.DROPPED and own.spooled and not self.may_fall_behind(own):
@@ -91,6 +103,8 @@ class Losses:
     def may_refuse_flush(self, own: Publisher, host: Host, error: ActiveBrokerError) -> bool:
         if not isinstance(error, FilterStopped | LogUnavailable):
             return self.allowance.refusal(error, host)
+        if error.cause == Cause.HELD_UP and (self._world.killers or self._world.costly):
+            return True  # its events are retained for a stopped filter, and none may be lost
         has_cause = self.may_restart(own) or error.details.get("channel") == "unsaved"
         return self.allowance.use(Excuse.UNLOGGED if has_cause else None)
 

@@ -64,7 +64,8 @@ class Chain:
         # By kind, the latest version that was asked for, and the latest whose call has returned.
         self.asked, self.confirmed = Counter[str](), Counter[str]()
         self.at_supplier: set[str] = set()  # the kinds that were ever asked to run there
-        self.revived = False  # a filter was upgraded after a fault had stopped it
+        self.repairs = Counter[str]()  # the upgrades of stopped filters, by kind
+        self._repairing: set[str] = set()
         self.replayed = False  # letters may have been
         self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
         self.failed: list[dict[str, Any]] = []  # and the fields of their events
@@ -267,6 +268,21 @@ class Chain:
                 else Feature.RECONFIGURE
             )
 
+    def repair(self, kind: str) -> bool:
+        """Upgrade a stopped filter, unless that has failed twice. Returns whether it is tried."""
+        link = next((each for each in self.links[: self.depth] if each.kind == kind), None)
+        if link and kind not in self._repairing and self.repairs[kind] < 2:
+            self.repairs[kind] += 1
+            self._repairing.add(kind)
+            self._programs.start(self._repair(link))
+        return kind in self._repairing
+
+    def _repair(self, link: Link) -> Script[None]:
+        yield 0.5
+        is_done = yield from self._change(link, True)
+        self._world.counts["stopped filters repaired"] += is_done
+        self._repairing.remove(link.kind)
+
     def _change(self, link: Link, upgrades: bool) -> Script[bool]:
         """Ask for the next version. Returns whether the call has succeeded."""
         kind, programs = link.kind, self._programs
@@ -280,8 +296,7 @@ class Chain:
         names, input = [f"{kind}.{PARTIAL}"] * link.partial + [kind], READING
         for name in names if upgrades else names[:1]:
             if succeeded(answer := (yield from programs.attempt(DescribeFilter(name)))):
-                info, world = answer.result, self._world
-                self.revived |= upgrades and info.dormant and bool(world.killers)
+                info = answer.result
                 body = pack(self._codes[kind], version, info.envelope, info.branches, input)
                 input, patience = payload_of(body.envelope).output, self._world.options.patience
                 answer = yield from programs.attempt(replace(body, channel=name, patience=patience))
@@ -295,11 +310,6 @@ class Chain:
             self.confirmed[kind] = version
         if upgrades and link.groups and not succeeded(answer):
             self._half_upgraded.add(kind)
-        self.revived |= upgrades and any(not each.inlet for each in self._world.costly)
-        errors = (
-            each.intake.error for each in self._users.consumers
-        )  # it may have stopped meanwhile
-        self.revived |= upgrades and any(e and e.cause == Cause.QUARANTINE for e in errors)
         self._changing.remove(kind)
         return succeeded(answer)
 

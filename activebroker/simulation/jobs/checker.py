@@ -10,6 +10,7 @@ from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
+from activebroker.simulation.checks.gaps import is_told
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import NO_EVENT, Chain
 from activebroker.simulation.jobs.filters import (
@@ -214,10 +215,17 @@ class Checker:
         own = self._origins((due or got)[0].trace)[0].publisher
         if len(set(got)) < len(got) and losses.may_repeat(reader, own):
             return self._lane(reader, list(dict.fromkeys(got)), due)
+        letters = {trace for traces in self._chain.letters.values() for trace in traces}
+        once = [
+            row for row in dict.fromkeys(got) if row[:3] in expected or row.trace not in letters
+        ]
+        twice = [self._origins(row.trace)[0] for row in Counter(got) - Counter(once)]
+        if twice and all(is_told(losses.stop_gaps(own), own.name, e.number, True) for e in twice):
+            return self._lane(reader, once, due)
         excuse, gaps = losses.excuse(own), losses.gaps(reader, own)
         if not losses.allowance.use(excuse or (Excuse.GAP if gaps else None)):
             return wrong
-        if excuse in (Excuse.STATE_LOST, Excuse.REVIVED):
+        if excuse is Excuse.STATE_LOST:
             wrong = None  # a new filter takes again what was not acknowledged, or is in a log
         elif excuse is Excuse.CUT and not gaps and not self._job.has(*ALIGNED, upto=reader.depth):
             wrong = compare(seen, expected, first, False)
@@ -391,9 +399,10 @@ class Checker:
         the new code has those published after it has returned."""
         kind, latest = link.kind, 0
         waits = self._job.has(*ALIGNED, "idle", "log", upto=depth + 1) or self._world.deaths
+        was_stopped = any(each.channel for each in self._world.costly)
         for row in lane if kind != "rules" else ():
             version, origin = self._marks[kind][row.trace][0], self._origins(row.trace)[0]
-            is_sent = origin.publisher.supplier is not None and not waits
+            is_sent = origin.publisher.supplier is not None and not (waits or was_stopped)
             most = (origin.asked if is_sent else self._chain.asked)[kind]
             if not (least := max(latest, origin.confirmed[kind])) <= version <= most:
                 yield f"version: {kind} took {row.trace} in {version}, not {least} to {most}"

@@ -28,7 +28,12 @@ from activebroker.simulation.jobs.publishers import Publishers, hosts_by_supplie
 from activebroker.simulation.jobs.readers import MIRROR, Readers
 from activebroker.simulation.jobs.table import TableOwner
 from activebroker.simulation.model.job import ALIGNED, JOINS, MEMBER, MEMBERS_HOST, WINDOWS
-from activebroker.simulation.model.machines import awaits_subscribers, given_up, waits_for_a_place
+from activebroker.simulation.model.machines import (
+    awaits_subscribers,
+    given_up,
+    keeping_place,
+    waits_for_a_place,
+)
 from activebroker.simulation.model.scenario import Scenario, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.users import Users, pick
@@ -283,6 +288,9 @@ class Play:
         self._given_up = given_up(self._world.directory)
         if MEMBERS_HOST in self._world.revoked:  # its filter ends, for whichever reason
             self._given_up.pop(f"{MEMBER}.{MIRROR}", None)
+        for step, kind in keeping_place(self._world.directory).items():
+            if (self._world.killers or self._world.costly) and self._chain.repair(kind):
+                self._given_up.pop(step, None)
         if not self._given_up:
             self._world.later(LOOK, self._watch)
 

@@ -63,7 +63,7 @@ def failed(effect: fx.Effect, stages: Mapping[int, Stage]) -> tuple[Sequence[Inp
         case fx.LoadStage(spec):
             return told, Cost(spec.channel, loading=True)
         case fx.RunStage(stage) | fx.ChangeFilter(stage):
-            return told, Cost(stages[stage].spec.channel)
+            return told, Cost(stages[stage].spec.known_as)
     raise AssertionError(f"nobody foresees that {effect} fails")
 
 

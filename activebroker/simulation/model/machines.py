@@ -214,6 +214,12 @@ def given_up(hub: Node) -> dict[str, str]:
     return found
 
 
+def keeping_place(hub: Node) -> dict[str, str]:
+    """The stopped steps that keep their places, each with the channel that users upgrade."""
+    assert hub.directory is not None
+    return {e.name: e.whole.name for e in hub.directory.graph.derived if e.recovery.keeps_place}
+
+
 def changing(hub: Node) -> list[str]:
     """The channels whose filters get other parameters or code, as the directory at `hub` knows."""
     assert hub.directory is not None

@@ -89,12 +89,27 @@ def test_a_filter_that_is_stopped_is_required_after_a_restart(tmp_path):
             assert refused.value.details == {"channel": "totals", "first": 0}
 
 
-def test_after_an_upgrade_only_suppliers_whose_events_were_lost_are_refused(durable):
+def test_after_an_upgrade_a_flush_acknowledges_the_events_that_were_retained(durable):
     orders = durable.channel("orders", Order)
     totals = kept(orders, Stops)
     with orders.supplier("desk") as desk:
+        with pytest.raises(FilterStopped, match="do not publish them again"):
+            publish(desk, 0, 2)
+        totals.upgrade(Totals)
+        with totals.subscribe(timeout=30) as events:
+            publish(desk, 1)
+            assert 3 in (event.content.cents for event in events)
+
+
+def test_after_an_upgrade_only_suppliers_whose_events_were_lost_are_refused(durable):
+    orders = durable.channel("orders", Order)
+    totals = kept(above := orders.derive(Unchanged, at="dallas"), Stops)
+    with orders.supplier("desk") as desk:
         with pytest.raises(FilterStopped):
             publish(desk, 0)
+        above.upgrade(
+            type("Next", (Unchanged,), {"seen": 1})
+        )  # the stopped filter gives up its place
         totals.upgrade(Totals)
         with pytest.raises(FilterStopped):
             publish(desk, 1)

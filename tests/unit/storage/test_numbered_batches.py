@@ -40,11 +40,11 @@ def once(fabric, number, *amounts, **options):
     return orders.publish_once(rows, supplier="job", number=number, **options)
 
 
-def deploy(fabric, folder, own_log=False, at="atlanta"):
+def deploy(fabric, folder, own_log=False, at="atlanta", filter=Closes):
     orders = fabric.channel("orders", Order)
     if own_log:
         orders.log(folder / "orders", at="atlanta")
-    totals = orders.derive(Closes, name="totals", at=at, keep=True)
+    totals = orders.derive(filter, name="totals", at=at, keep=True)
     totals.log(folder / "totals", at="atlanta")
 
 
@@ -76,7 +76,7 @@ def test_a_batch_that_all_have_is_dropped_when_it_comes_again(tmp_path, own_log,
 
 def test_a_filter_gets_a_batch_that_only_the_logs_have(tmp_path):
     with start(tmp_path) as fabric:
-        deploy(fabric, tmp_path, own_log=True)
+        deploy(fabric, tmp_path, own_log=True, filter=Totals)  # it does not commit its output
         once(fabric, 0, 1, keep=True)
         with (
             patch.object(CheckpointStore, "taken"),
@@ -144,7 +144,7 @@ def test_a_stopped_filter_fails_its_batch_and_the_next(tmp_path, durable):
 
 
 def repair(fabric, folder):
-    """The log of a filter's output is stopped with it."""
+    """Replace the filter and its log."""
     fabric.channel("totals.log").close()
     fabric.channel("totals").upgrade(Totals)
     fabric.channel("totals").log(folder / "totals", at="atlanta")

@@ -233,14 +233,42 @@ def test_the_log_of_a_stopped_filter_continues_with_it_and_keeps_its_groups(tmp_
             assert cents(events, 1) == [1]
         with pytest.raises(errors.ActiveBrokerError):
             pay(fabric, 0)
-        until(lambda: not fabric.status()["nodes"]["atlanta"]["stages"])
+        until(lambda: "is stopped" in channel_status(fabric, "sums")["waits"])
         if restarts:
             stack.close()
             fabric = stack.enter_context(fabric_in(tmp_path))
         fabric.channel("sums", Order).upgrade(Sum)
         assert pay(fabric, 4) == [7]
         with fabric.channel("sums").subscribe(name="books", timeout=10) as events:
-            assert cents(events, 2) == [3, 7]
+            due = [3, 7] if restarts else [3, 3, 7]  # the failed event ends with its process
+            assert cents(events, len(due)) == due
+        assert [each.first for each in fabric.channel("sums").gaps()] == [0] * restarts
+
+
+@pytest.mark.slow
+def test_a_stopped_filter_keeps_its_place_across_a_restart_of_the_brokers(tmp_path):
+    class Stopping(Sum):
+        on_error = "stop"
+
+        def enqueue(self, event):
+            assert event.content.cents != 2
+            super().enqueue(event)
+
+    with Brokers(tmp_path, "atlanta") as brokers:
+        brokers.start()
+        with brokers.connect() as fabric:
+            (sums := deploy(fabric, Stopping)).log(tmp_path / "log", at="atlanta")
+            shop = fabric.channel("orders").supplier()
+            shop.publish_batch([Order("a", each) for each in (1, 2, 4)])
+            with pytest.raises(errors.FilterStopped):
+                shop.flush(30, acknowledged=True)
+            brokers.kill()
+            brokers.start()
+            until(lambda: channel_status(fabric, "orders")["suppliers"])
+            shop.publish(Order("a", 8))
+            sums.upgrade(Sum)
+            assert cents(sums.subscribe(since=0, timeout=30), 4) == [1, 3, 7, 15]
+            assert not sums.gaps()
 
 
 def test_the_tables_of_status_show_the_copies_and_why_a_filter_waits(tmp_path):

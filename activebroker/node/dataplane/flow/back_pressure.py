@@ -76,6 +76,13 @@ class FlowControl:
         ]
         return (*self.congested, *waiting, *(flow.spec.target for flow in full if flow is not None))
 
+    @property
+    def full_for(self) -> dict[str, Offset]:
+        """The subscribers for which too much is retained, each with its oldest retained offset."""
+        if not self._full:
+            return {}
+        return {n: self.subscribers[n].retained[0][1] for n in self._full if self._is_full(n)}
+
     def holds_back(self, subscriber: str, supplier: str, upto: Offset) -> bool:
         """Whether events of a supplier up to an offset wait for the credit of a subscriber."""
         return any(

@@ -37,6 +37,7 @@ class Retention(FlowControl):
         self.ended = False
         self.logs: dict[str, bool] = {}  # of a spooled supplier's channel; False: it is lost
         self.beside: dict[str, Self] = {}  # by subscriber, the outlets of stages at this node
+        self.stopped_below: dict[str, tuple[str, ...]] = {}  # see `FilterNotice.retained_for`
         self.projector: Projector | None = None
         self.sets: SetIndexes | None = None
 
@@ -67,6 +68,12 @@ class Retention(FlowControl):
     def unacknowledged(self) -> bool:
         """Whether a subscriber has not acknowledged all that it was given."""
         return any(subscriber.unacknowledged for subscriber in self.subscribers.values())
+
+    @property
+    def expects_acknowledgement(self) -> bool:
+        """Like `unacknowledged`, without the subscribers that wait for the repair of a filter."""
+        stopped = {name for names in self.stopped_below.values() for name in names}
+        return any(e.unacknowledged for name, e in self.subscribers.items() if name not in stopped)
 
     def retain(self, subscriber: str, backlog: Iterable[Chunk | StreamEnded] = ()) -> Offsets:
         """Retain from now on what a subscriber has not acknowledged, beginning with the `backlog`

@@ -118,6 +118,8 @@ class Filter(Operator):
         if isinstance(spec.role, roles.FilterRole):
             # No flush could tell when a recovered filter has read a log as far as it had before.
             self.varies = envelope.varies or (self.aligns and spec.input.logged)
+            # The version that repairs it may count its output differently.
+            self.varies |= envelope.on_error == "stop" and spec.durable and not spec.sequenced
         self.batches = envelope.batches
         self.has_fixed_time = self.batches is not None or spec.engine == "spark"
         runs = not isinstance(spec.role, roles.PartRole) or spec.role.part.role == KEY_GROUP

@@ -100,6 +100,8 @@ class Stage(Assembly):
             return None
         if self.outlet.ended:
             return self._after_end()
+        if self.termination.error is not None:
+            return self._while_halted(self.termination.error)
         if state is StageState.PREPARED:
             return self.changer.complete()
         if work := self._release() or scheduler.start(self.handover):
@@ -292,9 +294,13 @@ class Stage(Assembly):
         if self.replica is not None and state is StageState.MERGING:
             self.replica.merged(result.base)
         if result.stopped:
-            why, channel = result.failures[-1].error, self.spec.channel
+            why, channel = result.failures[-1].error, self.spec.known_as
             stopped = FilterStopped(why, cause=Cause.FILTER_FAILED, channel=channel, error=why)
-            self._end(finished=True, error=flatten(stopped))
+            if self._may_halt():
+                self.termination.error = flatten(stopped)
+                self.scheduler.enter(StageState.IDLE)
+            else:
+                self._end(finished=True, error=flatten(stopped))
         elif state is StageState.ENDING and self.scheduler.allows(Task.SETTLE):
             self._end(finished=True, error=self.inlet.failure)
         else:
@@ -377,6 +383,21 @@ class Stage(Assembly):
 
     def stop(self, error: Error) -> None:
         self._end(finished=True, error=error)
+
+    def _may_halt(self) -> bool:
+        """Whether a stopped filter could resume from a stored checkpoint, and no move waits."""
+        checkpointer = self.checkpointer
+        is_stored = self.spec.durable and checkpointer.in_use and not checkpointer.spooled
+        return is_stored and not (checkpointer.wanted or self.handover.is_due)
+
+    def _while_halted(self, error: Error) -> Effect | None:
+        if self.termination.then is Then.WIND_UP:  # it is recovered, and fails again there
+            self.outlet.end(retains=True)
+        elif not self._may_halt():
+            self.stop(error)
+        elif self.changer.change is not None:
+            self.changer.change.outcome = False
+        return self._after_end() if self.outlet.ended else None
 
     def _finish(self) -> Effect | None:
         """End the stage, if nothing is left to filter and nothing will come."""

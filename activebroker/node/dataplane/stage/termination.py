@@ -7,6 +7,7 @@ from enum import Enum, auto
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.activity import Activity, Task, blocks
 from activebroker.protocol.specs import NOWHERE, Offsets
+from derivation.protocol import Error
 
 
 class Then(Enum):
@@ -19,7 +20,14 @@ class Then(Enum):
 class Termination(Activity):
     def __init__(self) -> None:
         self.then = Then.CONTINUE
+        self.error: Error | None = None  # while it `is_halted`
+        self.is_reported = False
         self.reached: Offsets = {}  # by its output at an earlier place; known when it is closed
+
+    @blocks(Task.IDLE_HOOK, Task.REST)
+    def is_halted(self) -> bool:
+        """An error has stopped the filter, and the directory decides how the stage ends."""
+        return self.error is not None
 
     @blocks(Task.REST)
     def is_planned(self) -> bool:

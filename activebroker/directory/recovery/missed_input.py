@@ -1,0 +1,128 @@
+"""Tracks the suppliers of a stopped filter, and reports the input that it cannot get again."""
+
+from __future__ import annotations
+
+from msgspec.msgpack import encode
+
+from activebroker.core.decoding import decode
+from activebroker.core.errors import Cause
+from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
+from activebroker.directory.engine import gaps
+from activebroker.directory.engine.changes import Attempt, Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.supplier_notices import retaining_path, upstream
+from activebroker.directory.model.channels import Derived, Root
+from activebroker.directory.model.offers import reaches
+from activebroker.directory.model.output_progress import first_unsaved
+from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import Log
+from activebroker.directory.persistence.format import UNFILTERED, Unfiltered
+from activebroker.protocol.numbered import is_numbered
+from activebroker.protocol.orders import ReportOffsets
+from activebroker.protocol.specs import Offsets
+
+Firsts = dict[Unfiltered, int]  # the sequence numbers at which gaps begin
+
+
+def track(context: Context, channel: Derived) -> None:
+    """Record the suppliers of a filter that has just been stopped."""
+    for root in upstream(channel):
+        for outlet in (*root.left.values(), *root.outlets.values()):
+            _record(context, channel, root, outlet)
+
+
+def supplier_opened(context: Context, root: Root, outlet: Outlet, again: bool) -> None:
+    """Record a supplier for the stopped filters below its channel."""
+    for each in context.graph.below(root):
+        if each.stopped and not each.closed and root in upstream(each):
+            earlier = _recorded(context, each, _key(root, outlet))
+            if earlier and not again and not _is_retained(context, each, earlier):
+                _report(context, each, earlier)
+            _record(context, each, root, outlet)
+
+
+def supplier_released(context: Context, channel: Derived, root: Root, outlet: Outlet) -> None:
+    """Report the events that a closed supplier no longer retains."""
+    if (known := _recorded(context, channel, _key(root, outlet))) and not known.rereads:
+        _report(context, channel, known)
+        context.records.delete(UNFILTERED, channel.name, _key(root, outlet))
+
+
+def report_lost(context: Context, channel: Derived) -> None:
+    """Report the suppliers whose processes have gone with the events that they retained."""
+    for each in _all(context, channel):
+        if not _is_retained(context, channel, each):
+            _report(context, channel, each)
+
+
+def report_all(context: Context, channel: Derived, firsts: Firsts | None = None) -> Change[Firsts]:
+    """Report all input from a filter's checkpoint until now, or extend an earlier report."""
+    if isinstance(channel.parent, Log):
+        return {}
+    known = _all(context, channel)
+    above = (each for each in retaining_path(channel) if isinstance(each, Derived))
+    # A log, or a filter at its suppliers, also has events of suppliers that have left.
+    if not known or any(isinstance(each.parent, Log) or not each.recovers for each in above):
+        gaps.report(context, channel, Cause.FILTER_STOPPED)
+        return {}
+    firsts = firsts or {each: first_unsaved(channel, each.name, each.stream) for each in known}
+    outlets = [
+        (root.name, each)
+        for root in upstream(channel)
+        for each in (*root.left.values(), *root.outlets.values())
+        if each.node in context.members
+    ]
+    answers = yield from Attempt[Offsets]([(e.node, ReportOffsets(e.id)) for _, e in outlets])
+    ends = {
+        (root, each.supplier): answer.get(each.supplier or "", (each.stream, 0))
+        for (root, each), answer in zip(outlets, answers, strict=True)
+        if answer or (answer is not None and context.outlet(each.id) is not None)
+    }
+    for supplier, first in firsts.items():
+        end = ends.get((supplier.channel, supplier.name))
+        last = None if end is None or is_numbered(end) else end[1] - 1
+        gaps.report(context, channel, Cause.FILTER_STOPPED, supplier.name, first, last)
+    return firsts
+
+
+def forget(context: Context, channel: Derived) -> None:
+    context.records.replace(UNFILTERED, channel.name, {})
+
+
+def _record(context: Context, channel: Derived, root: Root, outlet: Outlet) -> None:
+    if channel.parent is root and not reaches(root, outlet, channel):
+        return
+    member, key = context.members.get(outlet.node), _key(root, outlet)
+    process = outlet.node, 0 if member is None else member.incarnation, context.graph.era
+    rereads = outlet.source or outlet.spooled or is_numbered((outlet.stream, 0))
+    record = Unfiltered(root.name, outlet.supplier or "", outlet.stream, *process, rereads)
+    known = context.records.of(UNFILTERED, channel.name)
+    if key not in known and len(known) >= MAX_ABSENT_SUPPLIERS:
+        key, record = "", Unfiltered()
+    context.records.put(UNFILTERED, channel.name, key, encode(record))
+
+
+def _key(root: Root, outlet: Outlet) -> str:
+    return f"{len(root.name)} {root.name} {outlet.supplier}"
+
+
+def _recorded(context: Context, channel: Derived, key: str) -> Unfiltered | None:
+    value = context.records.of(UNFILTERED, channel.name).get(key)
+    return None if value is None else decode(value, type=Unfiltered)
+
+
+def _all(context: Context, channel: Derived) -> list[Unfiltered]:
+    records = sorted(context.records.of(UNFILTERED, channel.name).items())
+    return [decode(value, type=Unfiltered) for _, value in records]
+
+
+def _is_retained(context: Context, channel: Derived, supplier: Unfiltered) -> bool:
+    member = context.members.get(supplier.node)
+    is_there = member is not None and member.incarnation == supplier.incarnation
+    is_there &= supplier.era == context.graph.era
+    return channel.recovery.keeps_place and (supplier.rereads or is_there)
+
+
+def _report(context: Context, channel: Derived, supplier: Unfiltered) -> None:
+    first = first_unsaved(channel, supplier.name, supplier.stream)
+    gaps.report(context, channel, Cause.FILTER_STOPPED, supplier.name, first)

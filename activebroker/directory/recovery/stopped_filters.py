@@ -1,0 +1,200 @@
+"""A kept filter that is stopped or quarantined keeps its place in its input until it is upgraded.
+
+The filter is treated as if its broker had died and its recovery were postponed. It has a stage at
+no node, so the outlets above it retain its input and sources do not commit. It has no outlet, so
+the filters, logs and sinks below it are idle, and can be moved, changed and recovered.
+
+Retained events block other work in the end. The filter then gives up its place, and the input that
+it misses is reported as a gap.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+
+from activebroker.core.errors import Cause, MoveRefused
+from activebroker.directory.engine.changes import AwaitStored, Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.supplier_notices import (
+    STOPPED,
+    is_promised,
+    retaining_path,
+    trouble_notices,
+)
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.model.channels import Channel, Derived, Root
+from activebroker.directory.model.derivation import NoCheckpoint
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.roles import Log
+from activebroker.directory.recovery import missed_input
+from activebroker.protocol.orders import AbandonInlet, ForgetSubscriber, ReleaseInlet, Undeploy
+from activebroker.protocol.roles import FilterRole, PartRole
+from activebroker.protocol.stops import StageHalted, StopStage
+
+log = logging.getLogger(__name__)
+
+LAST_RESULTS = 1.0  # seconds that the output before an error has to pass the filters below
+
+
+def can_keep_place(context: Context, channel: Derived) -> bool:
+    """Whether a filter is stored, and an upgrade could recover it."""
+    if channel.stopped or channel.closed or not isinstance(channel.role, FilterRole | PartRole):
+        return False
+    has_state = channel.recovers and channel.recovery.start is not NoCheckpoint.MISSING
+    is_placed = len(channel.stages) == 1 and not channel.placement.returning
+    return has_state and is_placed and is_promised(context, channel)
+
+
+def keep_place(context: Context, wiring: Wiring, channel: Derived) -> Change[None]:
+    """Take a filter down, and retain its input."""
+    graph, recovery, places = context.graph, channel.recovery, channel.places
+    outlets = tuple(stage for _, stage in places)
+    recovery.stopped = recovery.keeps_place = True
+    recovery.fenced, channel.next = max(recovery.fenced, *outlets), None
+    graph.unplace(channel)
+    for stage in channel.stages:
+        graph.remove_outlet(channel, stage)
+    channel.left.clear()
+    missed_input.track(context, channel)
+    context.recorder.update(channel)
+    yield from wiring.tidy(
+        [
+            *((node, Undeploy(stage, discard=True)) for node, stage in places),
+            *((e.node, ReleaseInlet(e.id, outlets)) for e in channel.wanting if e.makes),
+            *trouble_notices(context, channel, STOPPED),
+        ]
+    )
+    for each in retaining_path(channel):
+        if isinstance(each, Derived) and (each.next or each.placement.returning):
+            yield from make_way(context, wiring, each)
+
+
+def give_up(context: Context, wiring: Wiring, channel: Derived, why: str) -> Change[None]:
+    """Retain nothing more for a stopped filter."""
+    log.warning("the stopped filter of channel %r misses events from now on: %s", channel.name, why)
+    channel.recovery.keeps_place = False
+    context.recorder.update(channel)
+    yield from missed_input.report_all(context, channel)
+    yield AwaitStored()  # sources commit after the release
+    yield from wiring.tidy(trouble_notices(context, channel, STOPPED))
+    yield from wiring.remove_stages(channel)
+    yield from wiring.pushdown.update(channel.parent)
+
+
+def make_way(context: Context, wiring: Wiring, channel: Derived) -> Change[None]:
+    """A filter needs a checkpoint, which has to wait for the stopped filters below it."""
+    for each in stopped_below(context.graph, channel):
+        yield from give_up(context, wiring, each, f"a change of {channel.name!r} needs that")
+
+
+def check_move(graph: Graph, channel: Derived) -> None:
+    """Raise MoveRefused if a move would cost a stopped filter its place."""
+    for each in [channel] if channel.recovery.keeps_place else stopped_below(graph, channel):
+        raise MoveRefused(
+            f"Channel {channel.name!r} stays where it was: the filter of channel "
+            f"{each.whole.name!r} is stopped. Upgrade that filter, or close its channel.",
+            cause=Cause.FILTER_STOPPED,
+            channel=each.whole.name,
+        )
+
+
+def stopped_below(graph: Graph, channel: Channel) -> list[Derived]:
+    """The stopped filters because of which a channel's outlets retain events."""
+    stopped = (each for each in graph.below(channel) if each.recovery.keeps_place)
+    return [each for each in stopped if not each.closed and channel in retaining_path(each)]
+
+
+def blocking(graph: Graph, channel: Channel, outlet: Outlet) -> list[Derived]:
+    """The stopped filters that have to release an outlet's events, if it is full or replaced."""
+    return [each for each in stopped_below(graph, channel) if _delays_others(each, outlet)]
+
+
+def end_subscriptions(context: Context, wiring: Wiring, name: str) -> Change[None]:
+    """Give a filter's error to the subscriptions at and below it, except readers of logs."""
+    channel = context.graph.channels.get(name)
+    if not isinstance(channel, Derived) or (error := channel.recovery.error) is None:
+        return
+    channel.recovery.error = None
+    for each in dict.fromkeys(_unlogged(context.graph, channel)):
+        for inlet in [inlet for inlet in each.wanting if inlet.makes is None]:
+            yield from wiring.tidy([(inlet.node, AbandonInlet(inlet.id, "", error=error))])
+            yield from wiring.remove_inlet(each, inlet.id)
+
+
+def halted(
+    context: Context, wiring: Wiring, queue: RequestQueue, node: str, body: StageHalted
+) -> Change[None]:
+    """Decide how a filter ends that an error has stopped."""
+    graph, channel = context.graph, context.graph.channels.get(body.channel)
+    if not (
+        isinstance(channel, Derived)
+        and (node, body.stage) in channel.places[:1]
+        and can_keep_place(context, channel)
+        and not any(each.channel.root in graph.family(channel) for each in queue.overdue())
+    ):
+        yield from wiring.tidy([(node, StopStage(body.stage, resumes=False))])
+        return
+    channel.recovery.fenced = body.stage
+    if (yield from wiring.tidy([(node, StopStage(body.stage, resumes=True))])) != [False]:
+        channel.recovery.error = body.error
+        context.set_timer(("stopped", channel.name), LAST_RESULTS)
+        yield from keep_place(context, wiring, channel)
+
+
+def outlet_full(context: Context, wiring: Wiring, id: int, subscriber: str) -> Change[None]:
+    """Release an outlet that has been full for long, if stopped filters are the cause."""
+    graph, outlet, made = context.graph, context.outlet(id), context.graph.made(subscriber)
+    if outlet is None or made is None:
+        return
+    fed = [made] if isinstance(made, Derived) else [each.makes for each in made.wanting]
+    for source in graph.with_outlet(id):
+        channel = source if isinstance(source, Derived) else source.root
+        for each in blocking(graph, channel, outlet):
+            if any(step in fed for step in (each, *retaining_path(each))):
+                yield from give_up(context, wiring, each, f"it has blocked {channel.name!r}")
+
+
+def want_name(context: Context, root: Channel, outlet: Outlet) -> None:
+    """Schedule `name_wanted` once for each stopped filter that keeps a closed supplier's outlet."""
+    for each in blocking(context.graph, root, outlet):
+        if outlet.id not in (released := each.recovery.released):
+            each.recovery.released = {outlet.id, *(id for id in released if context.outlet(id))}
+            context.set_timer(("reopened", outlet.id), 0.0)
+
+
+def name_wanted(context: Context, wiring: Wiring, id: int) -> Change[None]:
+    """Release a closed supplier's outlet, since its name is opened again."""
+    graph = context.graph
+    for root in graph.with_outlet(id):
+        relayed = (each.own for each in graph.relays_of(root.root) if each.own.id == id)
+        if not isinstance(root, Root) or not (outlet := root.left.get(id) or next(relayed, None)):
+            continue
+        for each in blocking(graph, root, outlet):
+            if each.parent is root and not graph.relays_of(root, outlet.supplier):
+                missed_input.supplier_released(context, each, root, outlet)
+                yield from wiring.tidy([(outlet.node, ForgetSubscriber(id, each.name))])
+            else:
+                yield from give_up(context, wiring, each, f"{outlet.supplier!r} is opened again")
+
+
+def _delays_others(channel: Derived, outlet: Outlet) -> bool:
+    """Whether a program or another consumer waits. Sources, spools and logs keep their events."""
+    path = retaining_path(channel)
+    own = {*path, *channel.whole.steps}
+    inlets = (inlet for each in path for inlet in each.inlets.values() if not inlet.relays)
+    roots = (each for each in path if isinstance(each, Root))
+    suppliers = (e for root in roots for e in (*root.outlets.values(), *root.left.values()))
+    return any(inlet.makes not in own for inlet in inlets) or any(
+        outlet.supplier in (None, each.supplier) and not (each.source or each.spooled)
+        for each in suppliers
+    )
+
+
+def _unlogged(graph: Graph, channel: Derived) -> Iterator[Derived]:
+    yield channel
+    for child in graph.children(channel):
+        if not isinstance(child, Log):
+            yield from _unlogged(graph, child)

@@ -1,0 +1,32 @@
+"""Messages about filters that an error has stopped; see `recovery/stopped_filters.py`."""
+
+from __future__ import annotations
+
+from activebroker.protocol.specs import Request
+from derivation.protocol import Error, Message
+
+
+class StageHalted(Message, frozen=True):
+    """A node to the directory: an error has stopped a filter, whose stage waits for `StopStage`."""
+
+    channel: str
+    stage: int
+    error: Error
+
+
+class StopStage(Request, frozen=True):
+    """End a halted stage with its error. If the filter `resumes` after a repair, only subscriptions
+    get the error. The answer is false if the stage had ended already."""
+
+    stage: int
+    resumes: bool
+
+    answer = bool
+
+
+class OutletFull(Message, frozen=True):
+    """A node to the directory: the events that an outlet retains for a subscriber have blocked the
+    outlet for `STOPPED_FILTER_TIMEOUT`."""
+
+    outlet: int
+    subscriber: str

@@ -1,0 +1,97 @@
+"""A source, a stopped filter and a sink continue after the repair; lost states are reported."""
+
+import threading
+from contextlib import ExitStack
+
+import pytest
+from memory_for_tests import Order, System, orders, until
+from test_positions_behind_sinks import Job
+
+import activebroker as ab
+
+
+class Copies(ab.KeyedFilter):
+    key, on_error, seen = "card", "stop", 0
+
+    def enqueue(self, event):
+        self.seen += 1
+        super().enqueue(event)
+
+
+class Broken(Copies):
+    def enqueue(self, event):
+        assert event.content.cents != 3
+        super().enqueue(event)
+
+
+class Unsavable(ab.FIFOFilter):
+    def enqueue(self, event):
+        self.locks = [threading.Lock()]
+        super().enqueue(event)
+
+
+def is_stopped(fabric):
+    return any("is retained" in each["waits"] for each in fabric.status()["channels"])
+
+
+@pytest.mark.parametrize(
+    ("parents", "restarts"), [(1, False), (2, False), pytest.param(1, True, marks=pytest.mark.slow)]
+)
+def test_the_sink_gets_each_event_once(tmp_path, parents, restarts):
+    topic, target = System(orders(6)), System()
+
+    def deploy(stack):
+        fabric = stack.enter_context(ab.Fabric(["atlanta", "dallas"], data=tmp_path))
+        root, how = (
+            fabric.channel("orders", Order),
+            {"at": "atlanta", "name": "copies", "keep": True},
+        )
+        if parents == 1:
+            copies = root.derive(Broken, **how)
+        else:
+            copies = fabric.derive([root, fabric.channel("others", Order)], Broken, **how)
+        copies.add_sink(target.sink(), name="sink")
+        source = root.add_source(topic.source(), name="source")
+        until(lambda: is_stopped(fabric))
+        return copies, source
+
+    with ExitStack() as stack:
+        copies, source = deploy(stack)
+        if restarts:
+            stack.close()
+            copies, source = deploy(stack)
+        assert topic.acknowledged.get("0", 0) < 4
+        copies.upgrade(Copies)
+        source.wait(20)
+        assert target.written == [Order(**each) for each in orders(6)]
+        assert not copies.gaps()
+
+
+def test_a_discarded_sink_has_a_gap_if_its_source_continues():
+    with ab.Fabric(["atlanta"]) as fabric:
+        job = Job(fabric)
+        job.root.add_sink(System().sink())
+        job.sink.close(discard=True)
+        job.source.wait(30)
+        assert [(each.cause, each.first) for each in job.sink.gaps()] == [("sink_ended", 0)]
+
+
+@pytest.mark.parametrize("moves", [True, False])
+def test_a_filter_that_continues_without_its_state_has_a_gap(tmp_path, moves):
+    def has_gap(fabric):
+        return [each.cause for each in fabric.channel("kept").gaps()] == ["state_unsaved"]
+
+    with ab.Fabric(["atlanta", "dallas"], data=tmp_path) as fabric:
+        root = fabric.channel("orders", Order)
+        kept = root.derive(Unsavable, at="atlanta", name="kept", keep=True)
+        supplier = root.supplier()
+        supplier.publish(Order(**orders(1)[0]))
+        with pytest.raises(ab.errors.FilterStopped):
+            supplier.flush(30, acknowledged=True)
+        assert not kept.gaps()
+        if moves:
+            kept.move(to="dallas")
+            until(lambda: has_gap(fabric))
+            return
+    with ab.Fabric(["atlanta", "dallas"], data=tmp_path) as fabric:
+        until(lambda: has_gap(fabric))
