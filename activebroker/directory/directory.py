@@ -219,7 +219,7 @@ class Directory:
             case _ if isinstance(body, AccessRequest):
                 self._invitations.request(caller, body, done)
             case ReportStatus() if (member := self._permissions.limited(caller)) is not None:
-                done(view_of(self.context, member), None)
+                done(view_of(self.context, member, caller), None)
             case ReportStatus():
                 status = self._status(caller, done)
                 self._queue.run_beside(status, lambda _, e: done(None, e) if e else None)

@@ -88,6 +88,7 @@ MEANINGS = {
     "device_absence_seconds": "The longest absence of a device.",
     "device_backlog_events": "Unacknowledged events in spools, as last reported.",
     "device_dropped_events": "Events that full spools have dropped, as last reported.",
+    "gaps": "Gaps that were reported for the channel: events may be missing or repeated.",
     "brokers": "Brokers in the fabric.",
     "programs": "Other processes in the fabric.",
     "silent_processes": "Processes that did not answer this scrape.",
@@ -167,6 +168,8 @@ def of_fabric(fabric: FabricTotals) -> Iterator[Metric]:
         has = ["current" if each.state == "writing" else each.state for each in data.copies]
         yield family("data_directories", (({"state": each}, has.count(each)) for each in states))
         yield family("data_writable", [({}, data.works)])
+    worst = heapq.nlargest(MOST_NAMED, fabric.gaps.items(), key=lambda each: each[1])
+    yield family("gaps", (({"channel": name}, count) for name, count in worst))
     yield from _of_groups(fabric)
     yield from _of_connectors(fabric)
     yield from _of_devices(fabric)

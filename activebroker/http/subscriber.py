@@ -31,6 +31,7 @@ from activebroker.http.outbox import outbox_of
 from activebroker.http.typed import typed_channel
 from activebroker.runtime import Gap
 
+NO_POSITION = -2  # the id of a stream without a log: a client that returns with it has a gap
 ROWS = 512  # events that are encoded before other clients have their turn
 BATCH = 16  # events that a batch itself counts for
 OFFERED = 4 << 20  # bytes of the shared batches from which rows may wait outside the queue
@@ -83,6 +84,9 @@ class Subscriber:
         self._offered = self._served = 0  # bytes; each is written by one thread
         opened = typed_channel(fabric, channel)
         where = url_where_of(wanted.where, opened.type) if wanted.where else None
+        if after == NO_POSITION:
+            after = None
+            self._ready.append(self._gap(Gap(0, {}, Cause.CONSUMER_AWAY.value, channel)))
         self.start = _start(opened, wanted, after)
         drops = self.start is None and wanted.when_slow != "block"
         self._subscription = opened.subscribe(

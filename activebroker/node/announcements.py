@@ -10,6 +10,7 @@ from activebroker.core.errors import (
 from activebroker.node import records_copy
 from activebroker.node.components import Components
 from activebroker.node.effects import DeliverGap
+from activebroker.protocol.bookmarks import SubscriptionBegan, SupplierEnded
 from activebroker.protocol.copies import OpenCopy, WriteCopy
 from activebroker.protocol.gaps import GapNotice
 from activebroker.protocol.members import FlowPermitted, InvitedChanged
@@ -29,6 +30,8 @@ Announcement = (
     | ExpectFlow
     | Greet
     | GapNotice
+    | SubscriptionBegan
+    | SupplierEnded
     | ClientsChanged
     | PathsChanged
     | OpenCopy
@@ -57,7 +60,12 @@ def take_announcement(node: Components, source: str, body: Announcement) -> None
         case ExpectFlow(spec, recovers):
             node.inlets.expect(spec, recovers)
             node.peers.greet(spec.source, node.context.now)
+        case SubscriptionBegan():
+            node.inlets.bookmarks.began(body)
+        case SupplierEnded():
+            node.inlets.bookmarks.supplier_ended(body)
         case GapNotice(gap, inlets):
+            node.inlets.bookmarks.heard = max(node.inlets.bookmarks.heard, gap.number)
             log.warning("%s", gap)
             node.context.effects += [DeliverGap(inlet, gap) for inlet in inlets]
         case Greet(peer):

@@ -26,9 +26,11 @@ from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.effects import Depart, EndSupplier, ForgetPeer, Legacy, SetTimer
 from activebroker.node.links.peers import Peers
+from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import Buffers
-from activebroker.protocol.messages import Body
+from activebroker.protocol.messages import Body, CallBody
+from activebroker.protocol.requests import OpenSupplier, Subscribe, SubscribeAcross
 from activebroker.protocol.specs import Had, Offset, Offsets, later
 
 
@@ -60,7 +62,9 @@ class Departure:
         self._unacknowledged: dict[int, list[Batch]] = {}  # by supplier's stream
         self.is_durable = False  # its fabric has data directories
         self._had = {} if before is None else before.had
+        self._before = before
         if before is not None:
+            inlets.bookmarks.before = before.bookmarks
             # Let outlets wait until the subscribers of before are back.
             resending = frozenset(e for e in before.streams if before.unacknowledged_of(*e))
             outlets.succeed(Succession(before.subscribers, before.streams, before.logs, resending))
@@ -72,9 +76,29 @@ class Departure:
     def under_way(self) -> bool:
         return self._left is not None
 
+    def completed(self, body: CallBody) -> CallBody:
+        """A request of a process that may rejoin, with what its node before has left for it."""
+        if (before := self._before) is None:
+            return body
+        if isinstance(body, Subscribe | SubscribeAcross):
+            self._inlets.bookmarks.asked.add(body.inlet)
+        match body:
+            case Subscribe() if body.since is None or body.since.partitions is None:
+                return replace(body, bookmark=before.bookmarks.get(body.inlet, Bookmark()))
+            case SubscribeAcross():
+                inlets = body.inlet, *(inlet for inlet, _ in body.resumes.values())
+                return replace(
+                    body, bookmarks={e: before.bookmarks.get(e, Bookmark()) for e in inlets}
+                )
+            case OpenSupplier(channel, name, again=True) if (channel, name) in before.published:
+                idle = self._context.now - before.published[channel, name]
+                return replace(body, paused=(before.streams[channel, name][1], idle))
+        return body
+
     def begin(self, left: Legacy) -> None:
         """The fabric is lost: bring what was published to its subscribers, and end all flows."""
         self._left = left
+        self._inlets.bookmarks.depart()
         for outlet in self._plane.outlets.values():
             outlet.send_progress()
         self._counting = [
@@ -141,7 +165,14 @@ class Departure:
             for each in self._plane.outlets.values()
             if each.supplier is not None
         }
-        return Legacy(reason, self._subscribers(), streams=self._streams(), logs=logs)
+        streams = self._streams()
+        published = {
+            names: each.published_at
+            for each in self._plane.outlets.values()
+            if each.published_at is not None
+            and (names := (each.channel, each.supplier or "")) in streams
+        }
+        return Legacy(reason, self._subscribers(), streams=streams, logs=logs, published=published)
 
     def departed(self, reason: str) -> Legacy:
         """What this node leaves behind if it ends now."""
@@ -181,6 +212,7 @@ class Departure:
         return replace(
             left,
             unacknowledged=self._unacknowledged,
+            bookmarks=self._inlets.bookmarks.left(),
             received={inlet.id: dict(inlet.received) for inlet in inlets if inlet.direct},
             filtered={
                 stage.spec.channel: later(stage.inlet.since, stage.checkpointer.inputs)

@@ -21,6 +21,7 @@ from activebroker.filters.intercepts import Interception
 from activebroker.filters.shared import News
 from activebroker.filters.tables.store import Pin
 from activebroker.matching import EVERYTHING, Chunk, Interest
+from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.copies import ToCopy
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
@@ -177,6 +178,9 @@ class Legacy(Struct, frozen=True):
     is_final: bool = False  # its token has ended, so there is no next node
     # By channel: what filters at suppliers have made for a filter there that waits for a table.
     unfiltered: Mapping[str, Sequence[Chunk]] = field(default_factory=dict)
+    bookmarks: Mapping[int, Bookmark] = field(default_factory=dict)  # by inlet
+    # By channel and supplier: the time of its last event.
+    published: Mapping[tuple[str, str], float] = field(default_factory=dict)
 
     def then(self, later: Legacy) -> Legacy:
         """What this node has left together with a later one, which was lost before it had taken
@@ -195,6 +199,8 @@ class Legacy(Struct, frozen=True):
             {**self.logs, **later.logs},
             {**self.made, **later.made},
             unfiltered=later.unfiltered,
+            bookmarks={**self.bookmarks, **later.bookmarks},
+            published={**self.published, **later.published},
         )
 
     def unacknowledged_of(self, channel: str, supplier: str) -> list[Batch]:

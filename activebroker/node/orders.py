@@ -336,9 +336,9 @@ class Orders:
                 return kept
             case StepDown():
                 self._context.effects.append(LeaveFabric())
-            case ReportLog(stage_id, supplier):
+            case ReportLog(stage_id, supplier, offsets):
                 stage = self._plane.stages.get(stage_id)
-                return stage.info(supplier) if isinstance(stage, LogStage) else None
+                return stage.info(supplier, offsets) if isinstance(stage, LogStage) else None
             case LogNotice() | FilterNotice() | ClosingNotice():
                 self._outlets.syncs.note(order)
             case ReportNode(counters=False):

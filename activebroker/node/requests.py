@@ -61,7 +61,7 @@ def make_request(node: Components, request: RequestMade, gone: TableState | None
         else:
             node.context.effects.extend(Reply(request.id, e.pin()) for e in stores.values())
 
-    body = request.body
+    body = node.departure.completed(request.body)
     if isinstance(body, Leave) and body.name == node.name:
         body = replace(body, totals=totals(node.plane, node.outlets))
     if isinstance(body, ReportTotals):

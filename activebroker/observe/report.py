@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 from activebroker.core import decoding
 from activebroker.core.deprecated import former_field
 from activebroker.matching import Interest
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.history import AnswerStatus
 from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.status import (
@@ -91,6 +92,7 @@ class Channel(msgspec.Struct, frozen=True):
     exact_transform: bool = False
     predicate_set: bool = False  # of its rules goes upstream, in place of `predicate`
     answers: tuple[AnswerStatus, ...] = ()
+    gaps: list[GapRecord] = []
 
     @property
     def shown_predicate(self) -> str:

@@ -32,6 +32,7 @@ from activebroker.protocol.status import (
 
 RIGHT = ">"  # in front of the heading of a column of numbers
 MOST_DEVICES = 50
+MOST_GAPS = 20
 
 
 def tables(report: Report) -> RenderableType:
@@ -41,6 +42,12 @@ def tables(report: Report) -> RenderableType:
         title = "Data directories" + ("" if report.data.works else ": no majority works")
         copies = ((each.name, each.state, each.failure) for each in report.data.copies)
         parts.append(_table(title, ("broker", "copy", "failure"), copies))
+    if gaps := sorted((e for c in report.channels for e in c.gaps), key=lambda each: -each.number):
+        latest = (
+            (f"{datetime.fromtimestamp(e.time, UTC):%F %T}", str(e)) for e in gaps[:MOST_GAPS]
+        )
+        title = f"Gaps: the last {MOST_GAPS} of {len(gaps)}" if gaps[MOST_GAPS:] else "Gaps"
+        parts.append(_table(title, ("reported (UTC)", "gap"), latest))
     if report.waiting:
         why = report.waiting.items()
         parts.append(_table("Filters that wait for a place", ("channel", "why"), why))

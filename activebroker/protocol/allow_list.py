@@ -12,6 +12,7 @@ from typing import get_args
 from activebroker.events import ANY, TypeDescription
 from activebroker.protocol import (
     blocks,
+    bookmarks,
     copies,
     devices,
     flows,
@@ -157,6 +158,8 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         messages.MembersChanged,
         messages.Greet,
         gaps.GapNotice,
+        bookmarks.SubscriptionBegan,
+        bookmarks.SupplierEnded,
         messages.ExpectFlow,
         messages.CheckpointStored,
         messages.CutsStored,

@@ -24,11 +24,12 @@ class GapRecord(msgspec.Struct, frozen=True):
     first: Count = 0
     last: Count | None = None  # inclusive; None if it is not known
     repeated: bool = False  # they may have arrived twice instead
-    consumer: Name = ""  # a process, if only its subscription is affected
+    consumer: Name = ""  # the process whose subscription alone is affected, or such a sink
     # The directory sets the rest.
     number: int = 0  # of the latest report; it rises across channels and restarts
     time: float = 0.0  # of that report, in seconds since 1970
     reports: int = 1  # how many are merged in this record
+    count: Count = 0  # of the results, if that is known and their range is not
 
     def covers(self, supplier: str, seq: int) -> bool:
         is_within = self.first <= seq and (self.last is None or seq <= self.last)
@@ -38,6 +39,8 @@ class GapRecord(msgspec.Struct, frozen=True):
         events = f"events {self.first} to {self.last}"
         if self.last is None:
             events = f"events from {self.first} on" if self.first else "events"
+        if self.count:
+            events = f"{self.count} events"
         whose = f"supplier {self.supplier!r}" if self.supplier else "any supplier"
         fate = "repeated" if self.repeated else "missing"
         where = f" at {self.consumer!r}" if self.consumer else ""

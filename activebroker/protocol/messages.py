@@ -15,6 +15,7 @@ from activebroker.events import TypeDescription
 from activebroker.filters import Failure
 from activebroker.filters.shared import Update
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
+from activebroker.protocol.bookmarks import SubscriptionBegan, SupplierEnded
 from activebroker.protocol.copies import FromCopy, ToCopy
 from activebroker.protocol.flows import (
     Acknowledged,
@@ -350,6 +351,8 @@ Body = (
     | FlowPermitted
     | GapFound
     | GapNotice
+    | SubscriptionBegan
+    | SupplierEnded
     | BreachSeen
     | CountersChanged
     | Fragment

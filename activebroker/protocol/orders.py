@@ -117,6 +117,7 @@ class ReportLog(Request, frozen=True):
 
     stage: int
     supplier: str
+    offsets: bool = False  # also of all suppliers
 
     answer = LogInfo | None
 

@@ -6,6 +6,7 @@ from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.delta import Delta
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.devices import Count, ForgetDevice, ReportSpool, SpoolId
 from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.groups import GroupRequest
@@ -93,6 +94,8 @@ class OpenSupplier(Request, frozen=True):
     dropped: Count = 0
     unsent: Count | None = None  # who has more than this shows that the spool was restored
     offer: str = ""  # see `matching/offers.py`
+    # With `again`, the node adds its next sequence number, and the seconds since its last event.
+    paused: tuple[Count, float] | None = None
 
 
 class CloseSupplier(Request, frozen=True):
@@ -112,6 +115,7 @@ class Subscribe(Request, frozen=True):
     since: Since | None = None
     interest: Interest = EVERYTHING
     had: Had | None = None  # if it is made again
+    bookmark: Bookmark | None = None  # the node adds it, if its process may rejoin
 
 
 class SubscribeAcross(Request, frozen=True):
@@ -123,6 +127,7 @@ class SubscribeAcross(Request, frozen=True):
     inlet: int
     interest: Interest = EVERYTHING
     resumes: dict[str, tuple[int, Had | None]] = {}  # by channel, its inlet, if it is made again
+    bookmarks: dict[int, Bookmark] = {}  # by inlet, with its own; as in `Subscribe`
 
 
 class FindLog(Request, frozen=True):

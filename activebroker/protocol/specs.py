@@ -158,6 +158,7 @@ class LogInfo(msgspec.Struct, frozen=True):
     failure: str = ""  # why it takes no events now; then that offset is not known
     # Of a log in a store, if `FindLog.direct` asks: its URL, and the type as which to read it.
     store: tuple[str, TypeDescription] | None = None
+    offsets: Offsets = {}  # if `ReportLog` asks: of the streams that it counts as its input does
 
 
 PARTITIONS = 101  # of a consumer group; stored positions depend on it
@@ -234,6 +235,10 @@ class FlowSpec(msgspec.Struct, frozen=True):
     partitions: bool = False  # it feeds a partitioner, which sends its events to other nodes
     root: str = ""  # the uppermost channel that its events come of
     guarded: bool = False  # the subscriber has a right, which its own stage enforces
+    rejoins: bool = False  # the subscriber is a subscription that is made again
+    # Of a flow by which that catches up from a log: it has only these streams, up to these offsets.
+    upto: Offsets = {}
+    by_seq: bool = False  # those offsets are sequence numbers
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

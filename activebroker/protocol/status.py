@@ -6,6 +6,7 @@ import msgspec
 
 from activebroker.core.deprecated import former_field
 from activebroker.filters.needs import Needs
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.history import AnswerStatus
 
 
@@ -234,6 +235,7 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     right: str = ""  # its filter is sent only the rows that this allows
     subscriptions: list[SubscriptionStatus] = []
     devices: list[DeviceStatus] = []  # absent ones first, by the length of their absence
+    gaps: list[GapRecord] = []  # that have arisen in this channel, oldest first
 
 
 class MoveStatus(msgspec.Struct, frozen=True):

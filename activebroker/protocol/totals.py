@@ -154,6 +154,7 @@ class FabricTotals(msgspec.Struct, frozen=True):
     groups: list[GroupStatus]
     connectors: list[ConnectorStatus]
     devices: dict[str, DeviceTotals] = {}  # by channel
+    gaps: dict[str, int] = {}  # how many were reported, by channel
 
 
 class Totals(msgspec.Struct, frozen=True):

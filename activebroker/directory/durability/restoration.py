@@ -18,6 +18,7 @@ from activebroker.directory.persistence.format import (
     CHANNEL,
     CHECKPOINT,
     CUT,
+    END,
     FLAG,
     GAPS,
     KEEPS_PLACE,
@@ -79,6 +80,8 @@ def restore(context: Context) -> dict[Channel, list[int]]:
             channel.absent = {whose: decode(value, type=Offsets) for whose, value in absent}
             eras = ((decode(era, type=int), who) for who, era in records.of(RETURNED, name).items())
             channel.returned = {who: era for era, who in sorted(eras)}
+            ends = ((decode(v, type=tuple[int, int]), k) for k, v in records.of(END, name).items())
+            channel.ends = {who: end for end, who in sorted(ends)}
         else:
             channel = _derived(context, name, each, each.derivation, name in branches)
         if each.versions is None and isinstance(channel, Derived):

@@ -34,6 +34,7 @@ def report(
     *,
     repeated: bool = False,
     only: Inlet | None = None,
+    count: int = 0,
 ) -> None:
     """Store a gap with the other changes of this input, and report it to the channel's owner and
     to the subscriptions at and below the channel, or `only` to one. See `GapRecord`."""
@@ -43,7 +44,7 @@ def report(
     gap = GapRecord(
         channel.name, str(cause), supplier_in(supplier), first, last, repeated, consumer
     )
-    gap = _record(context, channel, gap)
+    gap = _record(context, channel, replace(gap, count=count))
     notices: dict[tuple[str, GapRecord], list[int]] = {}
     for each, inlet in (
         _subscriptions(context.graph, channel) if only is None else [(channel, only)]
@@ -109,7 +110,9 @@ def shown(context: Context, gap: GapRecord, channel: Channel, node: str) -> GapR
         is_own = isinstance(origin, Derived) and origin.envelope.author == member
         if is_own or any(invited.may(role, gap.channel) for role in (SUBSCRIBE, DERIVE)):
             return gap
-    return replace(gap, channel=channel.known_as, supplier="", first=0, last=None, reports=1)
+    return replace(
+        gap, channel=channel.known_as, supplier="", first=0, last=None, reports=1, count=0
+    )
 
 
 def _holder(channel: Channel) -> Channel:
@@ -131,7 +134,7 @@ def _subscriptions(graph: Graph, top: Channel) -> Iterator[tuple[Channel, Inlet]
 
 
 def _record(context: Context, channel: Channel, gap: GapRecord) -> GapRecord:
-    number = context.graph.stream(context.graph.new_id())
+    number = context.graph.new_number()
     gap = replace(gap, channel=channel.name, number=number, time=context.time, reports=1)
     channel.gaps = with_gap(channel.gaps, gap)
     context.recorder.gaps(channel)
@@ -172,5 +175,6 @@ def _union(older: GapRecord, newer: GapRecord) -> GapRecord:
         first=min(older.first, newer.first),
         last=None if older.last is None or newer.last is None else max(older.last, newer.last),
         consumer=newer.consumer if older.consumer == newer.consumer else "*",
+        count=older.count and newer.count and min(older.count + newer.count, 1 << 60),
         reports=older.reports + newer.reports,
     )

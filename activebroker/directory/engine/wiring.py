@@ -9,7 +9,7 @@ from functools import reduce
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
 from activebroker.core.timeouts import ORDER_TIMEOUT, PUSHDOWN_TIMEOUT
-from activebroker.directory.engine import device_filters
+from activebroker.directory.engine import bookmarks, device_filters
 from activebroker.directory.engine.changes import Ask, Attempt, Calls, Change, in_groups
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.pushdown import Pushdown
@@ -121,6 +121,11 @@ class Wiring:
         # until that is known, or the subscriber would count as one that the source has served.
         begun = yield from Attempt[Offsets](calls, PUSHDOWN_TIMEOUT)
         for flow, (relay, subscriber), at in zip(flows, joined, begun, strict=True):
+            if at is not None and flow.inlet.position is not None:
+                skipped = channel.root.offsets_at(flow.outlet.node, whole)
+                if relay is not None:
+                    skipped = of_suppliers(relay.subscribers[subscriber], [relay.supplier])
+                bookmarks.connected(self._context, channel, flow, later(skipped, at))
             if relay is None:
                 subscribers, at = channel.subscribers, _served_after(flow) or at
             else:

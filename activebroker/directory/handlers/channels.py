@@ -17,7 +17,7 @@ from activebroker.core.errors import (
     Unreachable,
     suggestion,
 )
-from activebroker.directory.engine import device_filters, devices, source_holds
+from activebroker.directory.engine import bookmarks, device_filters, devices, source_holds
 from activebroker.directory.engine.announcements import announce, excuse
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
@@ -98,7 +98,8 @@ class Channels:
                     + " Give an event type to create it: channel(name, YourDataclass), or "
                     "channel(name, object) for any picklable object."
                 )
-            channel = Root(body.name, body.type, order=body.order or BY_SUPPLIER)
+            ends = channel.ends if isinstance(channel, Root) else {}
+            channel = Root(body.name, body.type, order=body.order or BY_SUPPLIER, ends=dict(ends))
             self._graph.channels[body.name] = channel
             if channel.order == CAUSAL:
                 yield from self._give_sequencer(channel, body)
@@ -210,6 +211,8 @@ class Channels:
             yield from self._teardown.remove_supplier(channel, body.supplier)
             raise
         if body.node in self._members:
+            if body.paused is not None:
+                bookmarks.supplier_returned(self._context, channel, body.supplier, *body.paused)
             channel.absent.pop(body.supplier, None)
             self._context.recorder.absent(channel, body.supplier)
             for node, notice in log_notices(logs_of(self._graph, channel), [outlet]):
@@ -253,9 +256,12 @@ class Channels:
             inlet.incarnation = member.incarnation
         if isinstance(channel, Derived) and body.since is None:
             inlet.had = already_had(channel, inlet.id, body.had, self._context.records.durable)
+        if body.bookmark is not None:
+            bookmarks.subscribing(self._context, channel, inlet, body.bookmark)
         channel.inlets[inlet.id] = inlet
         try:
             yield from self._wiring.connect(channel, [inlet])
+            yield from bookmarks.subscribed(self._context, self._wiring.pushdown, channel, inlet)
             yield from start_replays(self._context, self._wiring, channel)
         except ActiveBrokerError:
             yield from self._wiring.remove_inlet(channel, body.inlet)

@@ -20,7 +20,7 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.core.limits import MAX_KEY_GROUPS
-from activebroker.directory.engine import failure_reports
+from activebroker.directory.engine import failure_reports, gaps
 from activebroker.directory.engine.changes import AwaitStored, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
@@ -58,6 +58,7 @@ from activebroker.directory.plans.planner import Input, default_name, plan_for
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.events import ANY, describe
 from activebroker.filters.runners.join_runner import branch_prefix
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import CAUSAL, UNPLACED, ChannelInfo, ConnectorSpec, Partitioning
 
@@ -239,6 +240,9 @@ class Derivations:
         if isinstance(channel, Derived) and (why := self._leases.has_run_out(channel)):
             log.info("channel %r ends:%s", name, why)
             channel.ended, channel.cause = why, Cause.LEASE_EXPIRED
+            if isinstance(channel, Sink):  # its program has died without completing the output
+                gap = GapRecord(channel.parent_name, Cause.CONSUMER_AWAY.value, consumer=name)
+                gaps.found(self._context, gap)
             yield from self._teardown.close(channel)
 
 

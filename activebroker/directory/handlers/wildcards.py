@@ -14,14 +14,16 @@ from functools import partial
 
 from activebroker.core.errors import AccessDenied, ActiveBrokerError, Cause, Closed
 from activebroker.core.names import member_of
+from activebroker.directory.engine import bookmarks
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import gather
 from activebroker.directory.handlers.channels import Channels
-from activebroker.directory.model.channels import Channel, Root
+from activebroker.directory.model.channels import Channel, Inlet, Root
 from activebroker.directory.model.names import serving
 from activebroker.directory.model.rights import check_right, right_of
 from activebroker.events import TypeDescription, differences
+from activebroker.protocol.bookmarks import Bookmark, SubscriptionBegan
 from activebroker.protocol.members import SUBSCRIBE
 from activebroker.protocol.orders import AbandonInlet, AddInlets, CloseInlet
 from activebroker.protocol.requests import (
@@ -74,6 +76,7 @@ class Wildcards:
             ]
             for parts in (yield from self._extend([wildcard], present)).values():
                 tasks.extend(partial(connect, *each) for each in parts.items())
+            self._begin(body)
 
         tasks: list[Callable[[Done], None]] = []
         self._submit(
@@ -121,15 +124,32 @@ class Wildcards:
                 self._abandon(each, "This process did not answer in time.")
         return added
 
+    def _begin(self, body: SubscribeAcross) -> None:
+        """Each part has its own bookmark from now on. Closed channels cannot be caught up with."""
+        if (bookmark := body.bookmarks.get(body.inlet)) is None:
+            return
+        for root in self._graph.roots if bookmark.heard else ():
+            if root.closed and self._matches(body, root):
+                bookmarks.report_closed(self._context, root, Inlet(body.inlet, body.node), bookmark)
+        body.bookmarks[body.inlet] = Bookmark()
+        self._context.tell(body.node, SubscriptionBegan(body.inlet, self._graph.new_number()))
+
+    def _matches(self, body: SubscribeAcross, channel: Channel) -> bool:
+        member = member_of(body.node)
+        if member and not self._context.invited[member].may(SUBSCRIBE, channel.name):
+            return False
+        return fnmatchcase(channel.name, body.pattern) and bool(_namesake(channel.type, body.type))
+
     def _part(self, wildcard: Wildcard, channel: Channel) -> Subscribe:
         body = wildcard.body
         unique = body.node, body.inlet, wildcard.incarnation, channel.name, self._graph.new_id()
         fresh = 1 << 61 | int.from_bytes(hashlib.sha256(repr(unique).encode()).digest()[:7], "big")
         inlet, had = body.resumes.pop(channel.name, (fresh, None))
+        bookmark = body.bookmarks.pop(inlet, body.bookmarks.get(body.inlet))
         # A member's inlets were checked when it asked; another process may have come back since.
         if inlet != fresh and any(inlet in each.inlets for each in self._graph.channels.values()):
-            inlet, had = fresh, None
-        return Subscribe(channel.name, body.node, inlet, None, body.interest, had)
+            inlet, had, bookmark = fresh, None, bookmark and Bookmark(bookmark.heard, in_doubt=True)
+        return Subscribe(channel.name, body.node, inlet, None, body.interest, had, bookmark)
 
     def _connect(self, wildcard: Wildcard, channel: Channel, part: Subscribe) -> Change[None]:
         if not self._lives(wildcard):
@@ -143,19 +163,14 @@ class Wildcards:
         self._context.ask(part.node, CloseInlet(part.inlet, ()))
 
     def _covers(self, body: SubscribeAcross, channel: Channel) -> bool:
-        if type(channel) is not Root or channel.closed:
-            return False
-        invited, member = self._context.invited, member_of(body.node)
-        if member and not invited[member].may(SUBSCRIBE, channel.name):
-            return False
-        if not (fnmatchcase(channel.name, body.pattern) and _namesake(channel.type, body.type)):
+        if type(channel) is not Root or channel.closed or not self._matches(body, channel):
             return False
         versions = filter(None, (_namesake(each, body.type) for each in channel.types))
         others = (each for each in versions if each.fingerprint != body.type.fingerprint)
         why = next(filter(None, (differences(body.type, each) for each in others)), "")
         why = why and f"This process's {body.type.name} {why}."
         try:
-            check_right(right_of(invited, body.node), serving(channel))
+            check_right(right_of(self._context.invited, body.node), serving(channel))
         except AccessDenied as error:
             why = str(error)
         if why:

@@ -1,7 +1,7 @@
 """Which numbered batches have to be published.
 
 A log and a filter store a batch at different moments, so after a crash one may have it and the
-other not. Where filters take batches, a record says up to which number all of them have
+other not. Where filters or subscriptions take batches, a record says up to which number all have
 acknowledged. Later batches are published, and each inlet drops what it has had.
 """
 
@@ -40,7 +40,9 @@ def begin_batch(context: Context, body: BeginBatch) -> Change[bool]:
     takers = _takers(context, channel)
     if logged is None:
         _check_without_log(channel, takers, body.supplier)
-    if not takers:
+    # After a restart, the subscriptions may not be back yet.
+    is_read = "" in channel.root.ends or any(e.makes is None for e in channel.inlets.values())
+    if not (takers or is_read):
         context.records.delete(KIND, channel.name, body.supplier)
         return logged is None or body.number > logged
     done = _acknowledged(context, channel, body.supplier)
@@ -62,7 +64,7 @@ def end_batch(context: Context, body: EndBatch) -> Change[None]:
         _check_without_log(channel, takers, body.supplier)
     _check_running(context, takers, body)
     done = _acknowledged(context, channel, body.supplier)
-    if takers and (done is None or done < body.number):
+    if bool(takers) if done is None else done < body.number:
         _note(context, channel, body.supplier, body.number)
 
 

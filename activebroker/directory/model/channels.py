@@ -5,6 +5,7 @@ Inlets, channels and relays refer to each other, and so share a module.
 
 from __future__ import annotations
 
+import math
 from collections import ChainMap
 from collections.abc import Hashable, MutableMapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
@@ -21,7 +22,7 @@ from activebroker.directory.model.derivation import (
     Recovery,
     Staged,
 )
-from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet, Stage
+from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet, Position, Stage
 from activebroker.directory.model.routes import Routes
 from activebroker.directory.model.shared_objects import Home
 from activebroker.events import TypeDescription
@@ -67,6 +68,8 @@ class Inlet:
     had: Offsets = field(default_factory=dict)  # what a subscription that is made again has
     own_right: str = ""  # of a subscription
     answers: dict[str, Answer] = field(default_factory=dict)  # likewise; see `logs/histories.py`
+    position: Position | None = None  # likewise
+    since: float = math.inf  # when it has subscribed
 
     @property
     def right(self) -> str:
@@ -167,6 +170,9 @@ class Root(_Channel):
     # By supplier that has ended, its node: filters there may still have its last events.
     former: dict[str, str] = field(default_factory=dict)
     complete: dict[str, None] = field(default_factory=dict)  # those of them whose streams ended
+    # By supplier that has ended, the directory's number then and its stream; the latest is last.
+    # Under "", the number of those that are forgotten. Without that entry, none is stored.
+    ends: dict[str, tuple[int, int]] = field(default_factory=dict)
     # By name, whether each may have unread input; see `handlers/sources.py`.
     sources: dict[str, bool] = field(default_factory=dict)
     # See `engine/source_holds.py`.

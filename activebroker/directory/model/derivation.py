@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -57,6 +58,7 @@ class Recovery:
     unsaved: bool = False  # its last checkpoint lacks a state that could not be pickled
     trouble: str = ""  # why it keeps no events, as reported to suppliers: see `supplier_notices.py`
     born: int = 0  # stages up to this id were of earlier channels
+    derived_at: float = math.inf  # a time, unless that was before the fabric restarted
     fenced: int = 0  # stages up to this id have been replaced: nothing of them counts any more
     # (node, stage): a filter's earlier places that were lost during a move; or the relays that were
     # below a lost one.

@@ -48,6 +48,10 @@ class Graph:
         self.last_id += 1
         return self.last_id
 
+    def new_number(self) -> int:
+        """A number above all earlier ones, also those of earlier starts of the fabric."""
+        return self.stream(self.new_id())
+
     def stream(self, id: int) -> int:
         """The number of the stream that begins with an outlet or a stage: higher than those of all
         streams that began earlier."""

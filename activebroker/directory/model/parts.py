@@ -5,7 +5,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.requests import Distribute
+from activebroker.protocol.specs import Offsets
 
 SUPPLIER, CONSUMER, SPARK = "supplier", "consumer", "spark"
 FIXED_PLACES = (SUPPLIER, CONSUMER, SPARK)
@@ -32,6 +34,18 @@ class Outlet:
     def rereads(self) -> bool:
         """Whether its supplier repeats, after a crash, all that was not acknowledged."""
         return self.source or self.spooled
+
+
+@dataclass(slots=True)
+class Position:
+    """Of a subscription whose process may rejoin: see `engine/bookmarks.py`."""
+
+    bookmark: Bookmark
+    number: int  # at which it has subscribed, or subscribed again
+    has_all: bool = False  # a log or a filter continues where the bookmark is
+    begins: list[Offsets] | None = field(default_factory=list)  # of its flows, until it has begun
+    # The suppliers, or the nodes of filters at suppliers, whose first flow has been examined.
+    checked: dict[str, None] = field(default_factory=dict)
 
 
 @dataclass(slots=True)

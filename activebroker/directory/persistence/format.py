@@ -27,6 +27,7 @@ CHANNEL = "channel"
 CHECKPOINT, OFFSETS, STATE, LARGE_STATE = "checkpoint", "offsets", "state", "large state"
 SUBSCRIBER, ABSENT, RETURNED, SHARED = "subscriber", "absent", "returned", "shared"
 CUT = "cut"
+END = "end"  # see `Root.ends`
 FLAG, KEEPS_PLACE, UNSAVED = "flag", "keeps place", "unsaved"  # a kind, and its names
 UNFILTERED = "unfiltered"
 GAPS = "gaps"  # all `GapRecord`s of a channel

@@ -19,6 +19,7 @@ from activebroker.directory.persistence.format import (
     CHANNEL,
     CHECKPOINT,
     CUT,
+    END,
     FLAG,
     GAPS,
     KEEPS_PLACE,
@@ -247,6 +248,15 @@ class Recorder:
             eras[""] = eras.pop(oldest)
             self._records.put(RETURNED, root.name, "", encode(eras[""]))
             self._records.delete(RETURNED, root.name, oldest)
+
+    def end(self, root: Root, name: str) -> None:
+        """An entry of `Root.ends` has changed."""
+        if root not in self._known or "" not in root.ends:
+            return
+        if name in root.ends:
+            self._records.put(END, root.name, name, encode(root.ends[name]))
+        else:
+            self._records.delete(END, root.name, name)
 
     def absent(self, root: Root, supplier: str) -> None:
         """A supplier has been lost, or is back."""

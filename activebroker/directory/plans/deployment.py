@@ -49,6 +49,8 @@ def deploy(
         for head in whole.heads:
             yield from wiring.pushdown.update(head.parent)
         raise
+    for step in steps:
+        step.recovery.derived_at = context.now
     return whole
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
 from activebroker.core.timeouts import LOG_LOCK_TIMEOUT
-from activebroker.directory.engine import device_filters, devices, source_holds
+from activebroker.directory.engine import bookmarks, device_filters, devices, source_holds
 from activebroker.directory.engine.changes import (
     Attempt,
     AwaitStored,
@@ -148,6 +148,8 @@ class Teardown:
                 self.remove_relay(relay)
             for outlet in list(channel.outlets.values()):
                 self._graph.remove_outlet(channel, outlet.id)
+                if isinstance(channel, Root):
+                    bookmarks.supplier_ended(self._context, channel, outlet)
             if isinstance(channel, Derived):
                 self._scheduler.forget(channel)
                 remind_no_more(self._context, channel)
@@ -175,6 +177,7 @@ class Teardown:
         yield from self._wiring.tidy([(own.node, CloseOutlet(own.id, finished=False))])
         self._graph.remove_outlet(channel, own.id)
         devices.left(self._context, channel, supplier)
+        bookmarks.supplier_ended(self._context, channel, own)
         if own.node in self._members and not own.drained:
             channel.left[own.id] = own
         self._retire(channel)
@@ -296,6 +299,7 @@ class Teardown:
                     yield from self.remove_supplier(channel, outlet.supplier)
         for inlet in list(channel.inlets.values()):
             if inlet.node == name and inlet.makes is None:
+                bookmarks.subscription_lost(self._context, channel, inlet)
                 if isinstance(channel, Derived) and (oldest := remember_lost(channel, inlet)):
                     self._context.recorder.subscription(channel, oldest)
                 yield from self._wiring.remove_inlet(channel, inlet.id)

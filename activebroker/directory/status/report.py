@@ -11,6 +11,7 @@ from msgspec import UNSET, structs
 from activebroker.core.names import member_of
 from activebroker.directory.engine.changes import Attempt, Change, in_groups
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.gaps import visible_to
 from activebroker.directory.logs.histories import answers_to
 from activebroker.directory.logs.replays import WAITS, waits_for_consumer
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay, Root
@@ -40,7 +41,7 @@ from activebroker.protocol.status import (
 
 PAUSE = 0.02  # seconds at most, between two groups of channels
 # Of a channel, to an invited member that is neither its author nor its admin.
-SHOWN = "name", "type", "parent", "branches", "at", "filter", "closed", "routing", "role"
+SHOWN = "name", "type", "parent", "branches", "at", "filter", "closed", "routing", "role", "gaps"
 
 STOPPED = {  # by whether the filter keeps its place
     True: "it is stopped, and its input is retained until it is upgraded",
@@ -111,7 +112,7 @@ def report(
         poll(context, name, ReportNode(), answered(name))
 
 
-def view_of(context: Context, invited: Invited) -> Status:
+def view_of(context: Context, invited: Invited, caller: str) -> Status:
     """The status for an invited member: the brokers, its processes, its filters, and the names of
     the channels that it has a role on. It has no counters, which tell of rows that others get."""
     members = [
@@ -126,7 +127,8 @@ def view_of(context: Context, invited: Invited) -> Status:
             told = _channel(each, context.graph, context.now)
             # These are other members' predicates.
             relays = [structs.replace(relay, wants=None) for relay in told.relays]
-            told = structs.replace(told, relays=relays, subscriptions=[])
+            gaps = visible_to(context, told.gaps, each, caller)
+            told = structs.replace(told, relays=relays, subscriptions=[], gaps=gaps)
             shown = {field: getattr(told, field) for field in SHOWN}
             shown["devices"] = [e for e in told.devices if member_of(e.node) == invited.name]
             is_whole = is_own or invited.may(ADMIN, name)
@@ -169,6 +171,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         suppliers=sorted(suppliers),
         supplier_nodes=suppliers,
         consumers=len(subscriptions),
+        gaps=list(channel.gaps),
         subscriptions=subscriptions,
         relays=[_relay(graph, relay) for relay in graph.relays_of(channel)],
     )

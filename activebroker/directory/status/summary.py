@@ -52,4 +52,9 @@ class Summary:
             groups=with_lag(self._groups.rows(), logs),
             connectors=self._connectors.rows(nodes),
             devices={each.name: device_totals(each, self._context.time) for each in roots},
+            gaps={
+                name: sum(gap.reports for gap in each.gaps)
+                for name, each in self._context.graph.channels.items()
+                if each.gaps
+            },
         )

@@ -19,6 +19,7 @@ export function overviewTab(node) {
     node.trouble && h("p.notice", node.trouble),
     edges.some(isPressed) && h("p.notice", "Back-pressure: it takes events more slowly than they come, and those above it wait."),
     rates(node, edges),
+    details?.gaps.length > 0 && section("Gaps", table(details.gaps.map(([time, text]) => [new Date(time * 1000).toLocaleString(), text]))),
     h("div", edges.map((edge, n) => applied(node, edge, details?.own[n], details?.why))),
     isFilter && details && node.id === `channel ${node.channel}` && source(sourceOf(`${node.id} ${details.own} ${node.title}`, node.channel)),
     details && facts(node, edges, details),

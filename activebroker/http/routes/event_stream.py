@@ -17,7 +17,7 @@ from activebroker.http.messages import http_chunk, server_sent
 from activebroker.http.parameters import described, parameters_of
 from activebroker.http.routes.channels import Name
 from activebroker.http.sessions import Client, Session, session_of
-from activebroker.http.subscriber import Subscriber, Wanted, commit
+from activebroker.http.subscriber import NO_POSITION, Subscriber, Wanted, commit
 from activebroker.http.views.sample import Sample
 
 router = APIRouter(tags=["events"])
@@ -63,6 +63,8 @@ class EventStream(Response):
             await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
             # With this id, a client that reconnects before its first event misses none.
             start = self._subscriber.start
+            if start is None and isinstance(self._subscriber, Subscriber):
+                start = NO_POSITION + 1
             await write(b"id: %d\n\n" % (start - 1) if isinstance(start, int) else b":\n\n")
             await first_of(events(), heartbeats(), hang_up(), ending.wait())
             await send({"type": "http.response.body"})
@@ -94,7 +96,8 @@ async def first_of(*steps: Awaitable[object]) -> None:
 async def stream_events(
     request: Request,
     last_event_id: Annotated[
-        int | None, Header(ge=-1, lt=LAST, description="Resume after this position in the log.")
+        int | None,
+        Header(ge=NO_POSITION, lt=LAST, description="Resume after this position in the log."),
     ] = None,
 ) -> Response:
     """Each message is `{"content", "supplier", "seq", "time", "position"}`, and its id is its

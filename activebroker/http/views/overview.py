@@ -73,6 +73,7 @@ class Details(BaseModel):
     log: tuple[int, int] | None = Field(description="Its first position, and its next.")
     connectors: list[Connector]
     devices: list[Device] = Field(description="The first ones, absent before open.")
+    gaps: list[tuple[float, str]] = Field(description="The latest first: its time, and its text.")
 
 
 class Overview(BaseModel):
@@ -191,4 +192,5 @@ def _details(vertex: Vertex) -> Details:
         log=next((each.log for each in stages if each.log), None),
         connectors=[Connector(**asdict(each)) for each in vertex.connectors[:LISTED]],
         devices=[Device(**asdict(each)) for each in channel.devices[:LISTED] if is_own],
+        gaps=[(each.time, str(each)) for each in channel.gaps[::-1][:LISTED]],
     )

@@ -19,6 +19,7 @@ from activebroker.events.positioned import as_array
 from activebroker.events.slices import SEVERAL, Rows
 from activebroker.matching import Chunk, received
 from activebroker.node.dataplane import credit
+from activebroker.node.dataplane.bookmarks import Bookmarks
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, Item, offsets_after
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import (
@@ -72,11 +73,12 @@ class Inlets:
         self.acknowledging: dict[int, Offsets] = {}  # by subscription: not sent yet
         self._acknowledged_at = 0.0
         self.streams = StreamReceiver(plane, sender)
+        self.bookmarks = Bookmarks(plane, self._pass)
 
     @property
     def active(self) -> bool:
-        """Whether an acknowledgement waits for a tick."""
-        return bool(self.acknowledging or self.streams.due)
+        """Whether an acknowledgement, or a subscription that catches up, waits for a tick."""
+        return bool(self.acknowledging or self.streams.due or self.bookmarks.catching_up)
 
     # --- for users and the directory ----------------------------------------------------------
 
@@ -89,6 +91,7 @@ class Inlets:
         inlet.ends = opened.ends
         inlet.totals = self._plane.accounts.open(opened.channel, self._context.now)
         inlet.totals.subscriptions += 1
+        self.bookmarks.opened(inlet)
 
     def add(self, whole: int, inlets: dict[str, int]) -> bool:
         """See `AddInlets`. Those that the program had at its node before are open already."""
@@ -97,6 +100,7 @@ class Inlets:
         for channel, id in inlets.items():
             if id not in self._plane.inlets:
                 self.open(InletOpened(id, channel=channel))
+                self.bookmarks.extended(self._plane.inlets[whole], self._plane.inlets[id])
                 self._context.effects.append(ExtendSubscription(whole, id, channel))
         return True
 
@@ -106,6 +110,7 @@ class Inlets:
         if (inlet := self._plane.inlets.pop(id, None)) is not None:
             self.drop(inlet)
             inlet.totals.subscriptions -= 1
+            self.bookmarks.closed(id)
             self._plane.accounts.close(inlet.totals, self._context.now)
             if inlet.switch is not None:
                 why = inlet.failure[1].removesuffix(".") if inlet.failure else "it was closed"
@@ -164,12 +169,14 @@ class Inlets:
         that have not begun."""
         if not unopened:
             self.streams.lost(peer)
+        self.bookmarks.lost(peer)
         for inlet in list(self._plane.inlets.values()):
             if (free := inlet.lost(peer, unopened)) or inlet.id not in self._plane.stages.folds:
                 self._pass(inlet, free)
 
     def tick(self) -> None:
         """Called several times a second: acknowledges."""
+        self.bookmarks.tick()
         for inlet_id in list(self.acknowledging):
             self._acknowledge(inlet_id)
 
@@ -201,7 +208,9 @@ class Inlets:
     def arrived(self, arrival: Arrival) -> None:
         if (inlet := self._plane.inlets.get(arrival.inlet)) is None:
             return
-        if isinstance(arrival.item, AcknowledgementWanted):
+        if arrival.flow == inlet.catch_up and isinstance(arrival.item, Skipped | FlowEnded):
+            self.bookmarks.of_log(inlet, arrival.item)
+        elif isinstance(arrival.item, AcknowledgementWanted):
             self.hurry(inlet.id, arrival.flow)
         elif not isinstance(arrival.item, Skipped):
             self._pass(inlet, inlet.arrived(arrival.flow, arrival.item))
@@ -326,15 +335,8 @@ class Inlets:
     def _opened(self, inlet: Inlet, opened: FlowOpened, source: str) -> None:
         if opened.so_far is not None and opened.supplier is not None:
             served = opened.begins is not None and opened.began is not None
-            missed = inlet.missed(opened.supplier, opened.so_far, served)
-            if missed:
-                log.warning(
-                    "%d events of supplier %r did not come: they were published while %r was cut "
-                    "off from its fabric",
-                    missed,
-                    opened.supplier,
-                    self._context.here,
-                )
+            inlet.missed(opened.supplier, opened.so_far, served)
+        self.bookmarks.flow_opened(inlet)
         stage, begins = self._plane.stages.get(inlet.id), opened.begins
         if stage is not None and isinstance(stage.spec.role, RelayRole):
             # What a supplier publishes again passes a relay: only subscribers know what they have.

@@ -42,7 +42,7 @@ from activebroker.protocol.flows import (
     StreamHead,
     Upstream,
 )
-from activebroker.protocol.numbered import is_batch
+from activebroker.protocol.numbered import is_batch, is_numbered
 from activebroker.protocol.roles import (
     LogRole,
     RelayRole,
@@ -171,10 +171,17 @@ class Outlets:
         before = {} if outlet is None else dict(outlet.offsets)
         # A log takes what the supplier publishes again, even after its own recovery.
         earlier = outlet.before.get(spec.subscriber) if outlet and spec.stores else None
+        if spec.rejoins and outlet is not None and outlet.begins is not None:
+            # Once it has begun to publish again, a subscription has missed some of that.
+            earlier = None if outlet.emitted.events else outlet.before.get(spec.subscriber)
+            earlier = earlier or max(outlet.begins, before.get(spec.supplier or "", NOWHERE))
         retains = retains or spec.recovers or (outlet is not None and outlet.is_source)
+        # A numbered batch is not published again once it is acknowledged.
+        if outlet is not None and outlet.supplier and spec.subscriber == f"inlet {spec.inlet}":
+            retains |= outlet.stream != outlet.id and is_numbered((outlet.stream, 0))
         fed = self._plane.stages.built.get(spec.inlet)
         retains |= spec.target == self._context.here and fed is not None and bool(fed.spec.spooled)
-        tracks = outlet is not None and (retains or outlet.tracks)
+        tracks = outlet is not None and (retains or outlet.tracks) and not spec.upto
         stage = self._plane.stages.get(spec.outlet)
         if stage is not None and (prefix := stage.operator.prefix):
             # A branch or a key group would wait for ever to repeat the streams of the others.
@@ -188,7 +195,9 @@ class Outlets:
             spec.after,
             spec.supplier,
             spec.subscriber if tracks else "",
-            stage is not None and stage.checkpointer.recovers and not stage.spec.spooled,
+            stage is not None
+            and stage.checkpointer.recovers
+            and not (stage.spec.spooled or spec.upto),
             spec.follows,
             None if outlet is None else outlet.begins,
             before.get(spec.supplier) if spec.supplier is not None else None,
@@ -343,6 +352,7 @@ class Outlets:
         self.syncs.published(outlet, chunk.batch.first_seq)
         outlet.totals.published_events += events_in(chunk.batch)
         outlet.totals.published_bytes += chunk.nbytes
+        outlet.published_at = self._context.now
         outlet.emit(chunk)
         if outlet.progress and outlet_id not in self._progressing:
             self._progressing.add(outlet_id)

@@ -28,7 +28,8 @@ class Gap:
     With any other cause, the events `first` to `last` of `supplier`, or their results, may be
     missing in `channel` and below it. If `repeated` is true, they may have arrived twice instead.
     An empty `supplier` stands for all, and `last` is None if the end is not known. If both are
-    known, `seqs` has the range and `count` its length; otherwise they are empty and 0.
+    known, `seqs` has the range and `count` its length; otherwise `seqs` is empty, and `count` is
+    the number of missed results, or 0 if that is not known either.
     `consumer` names a process if only its subscription is affected. `time` is that of the report.
     """
 
@@ -56,7 +57,7 @@ OnGap = Callable[[Gap], object] | Literal["raise"] | None
 
 def gap_of(record: GapRecord) -> Gap:
     supplier, first, last = span = record.supplier, record.first, record.last
-    count, seqs = 0, {}
+    count, seqs = record.count, {}
     if supplier and last is not None:
         count, seqs = last - first + 1, {supplier: (first, last)}
     time = datetime.fromtimestamp(record.time, UTC) if record.time else datetime.now(UTC)

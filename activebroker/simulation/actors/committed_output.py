@@ -145,6 +145,7 @@ class Committed:
         def subscribed(_: object) -> None:
             for channel in one.channels:
                 consumer = Consumer(channel, host, inlet, Intake(None), subscribed=True)
+                consumer.intake.gaps = intake.gaps
                 if channel not in one.past:
                     consumer.latest_start = channel.content.lengths()
                     consumer.absent = users.absent(channel.root)

@@ -117,8 +117,6 @@ class Faults:
             case "crash":
                 world.crash(name)
                 seconds = seconds or world.comes_back(name)
-                if host.member.gateway and not 0 < seconds <= SHORT:
-                    world.silence.lost_gateways.append(name)
                 if seconds >= CLAIMS:
                     world.soon(seconds, lambda _: world.start(name))
                 elif seconds > 0:

@@ -77,7 +77,6 @@ class Excuse(StrEnum):
     UNSAVED = "acknowledgement: a kept filter cannot be saved"
     UNLOGGED = "acknowledgement: events could not reach the log"
     CUT = "events: the last of a supplier that has died"
-    GAP = "events: missed by a process that reconnects"
     STATE_LOST = "events: in the filters of a fabric that restarts without data"
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
     REPEATED = "events: sent again, and reach a subscription by a new way"
@@ -317,7 +316,11 @@ class Allowance:
         return self.use(Excuse.UNLOGGED if broken or holes or unrestored else None)
 
     def gaps(self, consumer: Consumer, supplier: str) -> int:
-        """How many runs of events a consumer may lack: one each time that its process has joined
+        """How many runs of events a consumer may lack. It has to be told of each."""
+        return self._absences(consumer, supplier) if consumer.intake.gaps else 0
+
+    def _absences(self, consumer: Consumer, supplier: str) -> int:
+        """How often a consumer may have missed events: once each time that its process has joined
         again. A restart of the fabric costs nothing where the supplier served it itself, or where
         it reads a log of the suppliers' events from a position."""
         channel, options = consumer.channel, self._options
@@ -326,10 +329,8 @@ class Allowance:
         if consumer.since is not None:
             return 0 if channel.parent is channel.root else consumer.gaps
         direct = channel.parent is None and not channel.relayed
-        if not direct or supplier in consumer.strangers:
-            return consumer.gaps
-        # A process is cut off while its gateway is dead.
-        return min(consumer.gaps, self._world.silence.lost_gateways.count(consumer.host.member.via))
+        is_cut_off = consumer.host.member.via in self._world.deaths
+        return consumer.gaps if is_cut_off or not direct or supplier in consumer.strangers else 0
 
     def ahead(self, consumer: Consumer) -> bool:
         """Whether a consumer may have got more of a `cut` stream than the state holds with which a

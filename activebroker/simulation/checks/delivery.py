@@ -147,7 +147,8 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
             else:
                 channel.content.settled[name] = right
                 if any(each.falls_short(right) for each in subscribers):
-                    allowance.use(Excuse.CUT if name in cut else Excuse.GAP)
+                    lost = Excuse.STATE_LOST if users.world.era else Excuse.AT_SUPPLIER
+                    allowance.use(Excuse.CUT if name in cut else lost)
 
 
 def _fit(
@@ -183,6 +184,10 @@ class Subscriber:
     ) -> None:
         self._where = f"{_where(consumer)}, of {supplier}"
         self._sure = sure
+        # A filter with several parents puts the parent before a supplier's name.
+        told = (each for each in consumer.intake.gaps if not each.repeated)
+        self._told = [each for each in told if each.supplier.rpartition("/")[2] in ("", supplier)]
+        self._has_holes = False
         self._got = [each for each in got if sure or each[2] != REASON]
         self._gaps = consumer.gaps if gaps is None else gaps
         stayed = consumer.there or consumer.last is not None
@@ -201,10 +206,11 @@ class Subscriber:
     def allow_holes(self, count: int) -> None:
         """Its channel itself may lack so many runs of events, anywhere."""
         self._gaps, self._again, self.strict = self._gaps + count, sys.maxsize, False
+        self._has_holes = True
 
     def falls_short(self, streams: Sequence[Stream]) -> bool:
         """Whether it has stayed, and has none of these contents without a gap to its end."""
-        excused = self._stayed and (self._gaps > 0 or not self._complete)
+        excused = self._stayed and (self._has_holes or not self._complete)
         return excused and all(self.wrong(each, excuses=False) for each in streams)
 
     def wrong(self, stream: Stream, excuses: bool = True) -> str | None:
@@ -216,10 +222,24 @@ class Subscriber:
         back = sum(element.raw <= self._again for element in elements)
         complete, gaps = (self._complete, self._gaps) if excuses else (True, 0)
         wrong = compare(self._got, expected, latest, complete, gaps, back)
+        if wrong is None and gaps and not self._has_holes:
+            wrong = self._untold(elements, latest)
         if wrong is None:
             return None
         kind, _, what = wrong.partition(": ")
         return f"{kind}: {self._where}: {what}"
+
+    def _untold(self, elements: list[Element], latest: int) -> str | None:
+        """The events that it lacks outside the gaps of which it was told."""
+        places = [place for place, each in enumerate(elements) if each.seen in self._places]
+        end = len(elements) if self._complete else max(places, default=0)
+        untold = [
+            each.seen
+            for each in elements[min([latest, *places]) : end]
+            if each.event is not None and each.seen not in self._places
+            if not any(gap.covers(gap.supplier, each.event.seq) for gap in self._told)
+        ]
+        return f"missing: {_few(untold)}, and no gap was reported" if untold else None
 
     def fits(self, before: Element | None, after: Element) -> bool:
         """Whether there may be a right content in which these follow each other; only for a

@@ -62,7 +62,7 @@ class DurableAllowance(Allowance):
     def unlogged(self, supplier: Supplier, logs: Iterable[Channel]) -> bool:
         return self.use(Excuse.UNLOGGED if any(each.closed_early for each in logs) else None)
 
-    def gaps(self, consumer: Consumer, supplier: str) -> int:
+    def _absences(self, consumer: Consumer, supplier: str) -> int:
         """A filter waits for the subscriptions that it had, unless their process was declared dead,
         or is back too late; or the subscription could not be stored. A log waits for none:
         one that begins at a position continues from the disk."""
@@ -70,7 +70,7 @@ class DurableAllowance(Allowance):
         if consumer.since is not None:
             return 0
         if channel.parent is None and not self._options.causal:
-            return super().gaps(consumer, supplier)
+            return super()._absences(consumer, supplier)
         if channel.content.filter is All or any(each.failures for each in world.data):
             return consumer.gaps
         return min(consumer.gaps, world.absences[consumer.host.name])

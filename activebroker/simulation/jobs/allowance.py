@@ -66,15 +66,12 @@ class Losses:
         return excuse is not None and not origin.is_last
 
     def gaps(self, reader: Reader, own: Publisher) -> int:
-        """How many runs of events a subscription may lack: it was away, or has switched while their
-        supplier was."""
+        """How many runs of events a subscription may lack untold: it has switched while their
+        supplier was away, or has lost its filter there."""
         if reader.consumer is None:
             return 0
         is_unmarked = reader.has_switched and own.host in self._world.deaths
-        # A numbered batch is acknowledged without the subscriptions of its own channel.
-        is_unsent = own.name == BATCHES and reader.reads_root and self.was_away(own)
-        is_unsent |= self.has_lost_filter(reader, own)
-        return self.allowance.gaps(reader.consumer, own.name) + is_unmarked + is_unsent
+        return is_unmarked + self.has_lost_filter(reader, own)
 
     def has_lost_filter(self, reader: Reader, own: Publisher) -> bool:
         """Whether a narrow subscriber's filter ran at a supplier that has lost the fabric."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterator
+from itertools import product
 from typing import Any
 
+from activebroker.core.errors import Cause
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.simulation.checks.allowance import Excuse
@@ -207,6 +209,8 @@ class Checker:
                 yield wrong
 
     def _lane(self, reader: Reader, got: list[Row], due: list[Row]) -> str | None:
+        came = {row[:3] for row in got}
+        due = [row for row in due if row[:3] in came or not self._was_missed(reader, row)]
         seen, expected = [row[:3] for row in got], [row[:3] for row in due]
         first = next((n for n, row in enumerate(due) if self._is_owed(reader, row)), len(due))
         is_complete, losses = reader.has_stayed and self._is_over, self._losses
@@ -223,7 +227,7 @@ class Checker:
         if twice and all(is_told(losses.stop_gaps(own), own.name, e.number, True) for e in twice):
             return self._lane(reader, once, due)
         excuse, gaps = losses.excuse(own), losses.gaps(reader, own)
-        if not losses.allowance.use(excuse or (Excuse.GAP if gaps else None)):
+        if not losses.allowance.use(excuse or (Excuse.AT_SUPPLIER if gaps else None)):
             return wrong
         if excuse is Excuse.STATE_LOST:
             wrong = None  # a new filter takes again what was not acknowledged, or is in a log
@@ -251,17 +255,25 @@ class Checker:
             if lacking := {row.trace for row in parts if self._is_certain(reader, row)} - came:
                 yield f"missing: {sorted(lacking)} are in no result"
 
+    def _was_missed(self, reader: Reader, row: Row) -> bool:
+        """Whether a subscription was told that it may have missed a row during an absence."""
+        if (consumer := reader.consumer) is None:
+            return False
+        for gap, origin in product(consumer.intake.gaps, self._origins(row.trace)):
+            own, seq = origin.publisher, self._publishers.seq_of(origin)
+            if gap.cause == Cause.CONSUMER_AWAY:
+                has_restarted = bool(own.spooled and consumer.gaps) and self._losses.was_away(own)
+                may = has_restarted or self._losses.allowance.gaps(consumer, own.name) > 0
+            else:
+                may = gap.cause == Cause.SUPPLIER_AWAY and own.host in self._world.deaths
+            is_named = gap.supplier in ("", row.supplier, own.name) and not origin.is_last
+            if may and is_named and (seq is None or gap.covers(gap.supplier, seq)):
+                return True
+        return False
+
     def _is_owed(self, reader: Reader, row: Row) -> bool:
-        """A supplier that is cut off serves a new subscriber only from its return."""
-        return reader.since == ALWAYS or any(
-            each.at > reader.since
-            and (
-                each.is_last
-                or each.publisher.spooled
-                or each.publisher.host not in self._world.deaths
-            )
-            for each in self._origins(row.trace)
-        )
+        is_new = any(each.at > reader.since for each in self._origins(row.trace))
+        return (reader.since == ALWAYS or is_new) and not self._was_missed(reader, row)
 
     def _is_certain(self, reader: Reader, row: Row) -> bool:
         """Whether it is owed in spite of the failures."""

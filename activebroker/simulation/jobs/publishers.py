@@ -65,7 +65,7 @@ from activebroker.simulation.model.job import (
 )
 from activebroker.simulation.model.machines import is_outside
 from activebroker.simulation.model.scenario import SOURCE_NAMES, Options, Step
-from activebroker.simulation.model.systems import Topic
+from activebroker.simulation.model.systems import QUEUE, Topic
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.spools import Spooled
 from activebroker.simulation.world.user_records import Supplier
@@ -375,6 +375,16 @@ class Publishers:
         else:
             for reading in readings:
                 self.topic.append(own.name.partition("/")[2], reading)
+
+    def seq_of(self, origin: Origin) -> int | None:
+        """An event's sequence number; None if its stream is one of several."""
+        own = origin.publisher
+        if own.name == BATCHES or (not own.host and self.topic.kind & QUEUE):
+            return None
+        if own.host:
+            return origin.number
+        numbers = [n for partition, n in self.topic.records if own.name == f"{SOURCE}/{partition}"]
+        return self.topic.seq(numbers[origin.number])
 
     def _flush(self, own: Publisher, supplier: Supplier) -> Script[bool]:
         host, count = supplier.host, len(own.rows)

@@ -15,7 +15,6 @@ class Silence:
         self._excused: dict[str, float] = {}  # until when one was silent for longer than SHORT
         self._passed: dict[tuple[str, str], float] = {}  # when a frame was last not lost by chance
         self._unlucky: set[tuple[str, str]] = set()  # all frames since then were
-        self.lost_gateways: list[str] = []  # once for each death that lasts longer than SHORT
 
     def begins(self, who: str, to: str, now: float, seconds: float, cut: bool = False) -> None:
         """Nothing of a host reaches another for a while, which may follow on another such."""

@@ -209,7 +209,7 @@ def test_users_text_stays_text(fabric, http, post):
         post({"n": 2}, channel=name)
         first, second = events.take(2)
         assert (first["content"], first["supplier"]) == ({"text": HOSTILE}, HOSTILE)
-        assert second["content"] == {"n": 2} and events.last_id is None
+        assert second["content"] == {"n": 2} and events.last_id == "-2"
 
 
 def test_an_event_that_json_cannot_hold_is_reported(fabric, http):
@@ -277,6 +277,15 @@ def test_last_event_id_resumes_without_gap_or_repeat(http, logged, post):
         post(orders(5))
         assert [(e["position"], e["content"]["id"]) for e in events.take(2)] == [(4, 4), (5, 5)]
     assert http.get(events_of("orders"), headers={"Last-Event-ID": "77"}).status_code == 410
+
+
+def test_a_client_that_reconnects_without_a_log_is_told_of_its_gap(http, channel, post):
+    with stream(http, "orders") as events:
+        post(orders(0))
+        assert events.contents(1) == orders(0)
+    with stream(http, "orders", last_id=events.last_id) as events:
+        kind, gap = next(iter(events))
+        assert (kind, gap["cause"], gap["last"]) == ("gap", "consumer_away", None)
 
 
 def test_a_replay_can_end_at_the_end_of_the_log(http, logged, post):

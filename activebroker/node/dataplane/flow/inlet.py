@@ -34,6 +34,7 @@ LOST = flatten(
     )
 )
 
+HOLD = -2  # in place of a flow that others follow, while a subscription resumes
 Item = Chunk | StreamEnded | Mark | FlowEnded
 _COUNTED = Chunk, StreamEnded  # the items that have offsets
 _EMPTY: frozenset[Any] = frozenset()  # shared, so that it stays in the CPU's cache
@@ -87,6 +88,8 @@ class Inlet:
         self.direct = False  # fed by suppliers themselves, or by a log
         self.ends = False  # with its flow, though the channel continues
         self.had: Offsets = {}  # how far the subscription had come at the node before
+        self.on_hold = False  # see `dataplane/bookmarks.py`
+        self.catch_up: int | None = None  # the flow from a log, which alone is not held
         self.came: Offsets = {}  # how far the filter had come at the node before
         self.holes: dict[int, None] = {}  # outlets whose flows were lost and not replaced yet
         self.since: Offsets = {}  # where streams began here
@@ -123,7 +126,7 @@ class Inlet:
         """Whether the channel was closed and every flow has brought all its events."""
         if self.ends and self._finished:
             return True
-        if self._awaited is None or self.flows:
+        if self._awaited is None or self.flows or self.catch_up is not None:
             return False
         return self._awaited <= self._finished | self._lost | self._forsaken.keys()
 
@@ -204,7 +207,9 @@ class Inlet:
         flow.start = begins, began
         # A relay does not know where the stream began for a subscriber that was handed over to it.
         # The flow that it follows does, and may open later.
-        if not (recovers and flow.after):
+        if self.on_hold and flow_id != self.catch_up:
+            flow.after |= {HOLD}
+        elif not (recovers and flow.after):
             self._start(flow)
         if follows:  # not those that were made later: they may follow this one
             flow.after |= {

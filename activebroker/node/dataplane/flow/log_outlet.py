@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import LogUnavailable, NotInLog, flatten
 from activebroker.matching import EVERYTHING, Chunk, Interest, Selection, renumbered
+from activebroker.matching.chunk import split
 from activebroker.matching.rights import allowed
 from activebroker.node.dataplane.flow.back_pressure import Carry
 from activebroker.node.dataplane.flow.inlet import supplier_of
@@ -120,6 +121,10 @@ class LogOutlet(Outlet):
     def open(self, spec: FlowSpec, retains: bool = False, beside: bool = False) -> None:
         """Serve a subscriber by this flow from now on. One that is known continues where it is, but
         if it resumes from `since`."""
+        if spec.upto:
+            self.drop(spec.subscriber)
+            others = {name: at for name, at in self.offsets.items() if name not in spec.upto}
+            spec = replace(spec, since=others)
         if not (spec.resumes or spec.after):
             self._set_aside(spec.subscriber)
         cursor = self.cursors.get(spec.subscriber)
@@ -136,6 +141,7 @@ class LogOutlet(Outlet):
         self.room = math.inf  # no subscriber holds up a log
         subscriber = self.subscribers[spec.subscriber]
         subscriber.since = {**cursor.since, **subscriber.since}
+        subscriber.tracks &= not spec.upto
         if spec.resumes:  # the cursor before may have had changes that were still to come
             subscriber.interest = spec.interest
             self.subscribers[subscriber.name] = subscriber
@@ -332,7 +338,12 @@ class LogOutlet(Outlet):
                 part = allowed(part, subscriber.right)
             if part is not None and cursor.share is not None:
                 part = cursor.share.of(part, self._shift)
-        if part is None:
+        if subscriber.flow is not None and (spec := subscriber.flow.spec).upto:
+            if (part := _missed_part(part, spec)) is None:
+                cursor.skipped[supplier] = item.upto
+            else:
+                super()._put(subscriber, supplier, part)
+        elif part is None:
             cursor.skipped[supplier] = item.upto
         else:
             cursor.skipped.pop(supplier, None)
@@ -372,6 +383,8 @@ class LogOutlet(Outlet):
             if subscriber is not None and cursor.untold:
                 self._tell_skipped(subscriber, cursor)
             super().end_flow(flow.spec.id, True, *(cursor.end or (None, False)))
+            if flow.spec.upto:
+                self.forget(name)
 
 
 def _pass_over(subscriber: Subscriber, cursor: Cursor, item: Unread) -> None:
@@ -384,6 +397,17 @@ def _pass_over(subscriber: Subscriber, cursor: Cursor, item: Unread) -> None:
         if upto > max(subscriber.since.get(name, NOWHERE), subscriber.sent.get(name, NOWHERE)):
             cursor.skipped[name] = upto
             subscriber.since.pop(name, None)
+
+
+def _missed_part(item: Chunk | StreamEnded | None, spec: FlowSpec) -> Chunk | StreamEnded | None:
+    """The part of an item that a subscription has missed which catches up by this flow."""
+    if item is None or spec.log is None or (name := supplier_of(item)) not in spec.upto:
+        return None
+    after, upto = spec.log.had.get(name, NOWHERE), spec.upto[name]
+    if not isinstance(item, Chunk):
+        return item if after < item.upto <= upto else None
+    _, rest = split(item, after, spec.by_seq)
+    return None if rest is None else split(rest, upto, spec.by_seq)[0]
 
 
 def _takes(flow: OutFlow) -> bool:

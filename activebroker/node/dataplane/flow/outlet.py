@@ -86,6 +86,7 @@ class Outlet(Retention):
         self.channel = channel
         self.advanced: dict[str, None] = {}  # suppliers, since its stage's last checkpoint
         self.emitted = Tally()
+        self.published_at: float | None = None  # when its supplier last did
         self.totals = Counts()  # of its channel at this node
         self.is_filter = False  # what it emits is new in its channel, and not published
         self.spread = 0, 0  # of the last batch: how many got some of it, and the most rows of one

@@ -70,11 +70,13 @@ class LogStage(Stage):
         """Why it takes no events now."""
         return self.trouble
 
-    def info(self, supplier: str) -> LogInfo:
+    def info(self, supplier: str, of_all: bool = False) -> LogInfo:
         """What the log has, in all and of one supplier."""
         outlet = self.outlet
         offset = outlet.offsets.get(supplier, NOWHERE)
-        return LogInfo(outlet.first, outlet.position, offset, self.problem)
+        known = outlet.offsets.items() if of_all and outlet.opened else ()
+        offsets = {name: at for name, at in known if not self._shifts.get(name, NOWHERE)[1]}
+        return LogInfo(outlet.first, outlet.position, offset, self.problem, offsets=offsets)
 
     def begin_log(self, state: LogState) -> None:
         """Continue after what the log has, even if that is beyond the checkpoint."""

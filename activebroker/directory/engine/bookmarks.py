@@ -1,0 +1,309 @@
+"""Finds out what a subscription has missed while its process or a supplier was away.
+
+A subscription that rejoins brings a `Bookmark`. It has missed the events between that and the
+offsets at which its new flows begin, and those of suppliers that have ended meanwhile. The
+channel's log delivers what it has of these events; the rest is reported as gaps.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import reduce
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import Cause
+from activebroker.core.limits import MAX_FORMER_MEMBERS
+from activebroker.directory.engine import gaps
+from activebroker.directory.engine.changes import Attempt, Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.pushdown import Pushdown
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Root
+from activebroker.directory.model.flow import Flow
+from activebroker.directory.model.lost_subscriptions import has_waited_for
+from activebroker.directory.model.parts import Outlet, Position
+from activebroker.directory.model.roles import Log
+from activebroker.matching.chunk import COUNTED
+from activebroker.protocol.bookmarks import Bookmark, SubscriptionBegan, SupplierEnded
+from activebroker.protocol.gaps import MOST_RECORDS, GapNotice, GapRecord
+from activebroker.protocol.orders import OpenFlow, ReportLog, ReportNode
+from activebroker.protocol.specs import NOWHERE, LogInfo, Offset, Offsets, Since, later
+
+END = sys.maxsize  # in place of a count: the end of a stream, wherever that is
+LOG_WAIT = 2.0  # seconds for a log to store what is on its way, and to answer
+Ranges = dict[str, tuple[Offset, Offset]]  # by supplier: after the first offset, up to the second
+
+
+def subscribing(context: Context, channel: Channel, inlet: Inlet, bookmark: Bookmark) -> None:
+    """Call this before a subscription is connected, and `subscribed` afterwards."""
+    root = channel.root
+    inlet.position = position = Position(bookmark, context.graph.new_number())
+    if _depends_on_ends(channel):
+        root.ends.setdefault("", (0, 0))
+        context.recorder.end(root, "")
+    if not bookmark.heard:
+        return
+    _repeat_notices(context, channel, inlet, bookmark.heard)
+    if isinstance(channel, Log):  # it continues from the disk
+        inlet.had = later(inlet.had, bookmark.offsets) if inlet.log is None else {}
+        position.has_all = bool(inlet.log or inlet.had)
+    elif isinstance(channel, Derived) and _is_newer(context, channel, bookmark):
+        position.bookmark = replace(bookmark, offsets={}, in_doubt=True)
+    elif isinstance(channel, Derived) and channel.recovers:
+        is_expected = inlet.id in channel.recovery.expected and not bookmark.in_doubt
+        position.has_all = is_expected and has_waited_for(channel, inlet.id)
+    elif isinstance(channel, Derived) and inlet.id in channel.recovery.expected:
+        # It is no new subscriber, so it also gets what suppliers publish again.
+        channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))
+
+
+def connected(context: Context, channel: Channel, flow: Flow, begins: Offsets) -> None:
+    """A flow begins at these offsets. A supplier may return later than the subscription."""
+    if (position := flow.inlet.position) is None:
+        return
+    source = flow.outlet.supplier or flow.outlet.node
+    if position.begins is not None:
+        position.begins.append(begins)
+        position.checked[source] = None
+    elif source not in position.checked and not channel.recovers:
+        earlier = {name: at for name, at in begins.items() if at[0] < position.number}
+        if earlier or (flow.outlet.supplier is None and position.bookmark.heard):
+            position.checked[source] = None
+            _skipped(context, channel, flow.inlet, earlier)
+
+
+def subscribed(
+    context: Context, pushdown: Pushdown, channel: Channel, inlet: Inlet
+) -> Change[None]:
+    """Tell a subscription where it begins, and deliver or report what it has missed."""
+    inlet.since = context.now
+    if (position := inlet.position) is None:
+        return
+    bookmark, begins = position.bookmark, Offsets()
+    for offsets in position.begins or ():
+        begins.update({name: max(at, begins.get(name, at)) for name, at in offsets.items()})
+    if isinstance(channel, Derived) and channel.recovers:
+        made = channel.checkpoint.outputs if channel.checkpoint else {}
+        begins = reduce(later, (made, channel.subscribers.get(inlet.subscriber, {})), begins)
+    position.begins, catch_up, logged = None, None, Ranges()
+    if position.has_all:
+        begins = {}
+    elif bookmark.heard and _is_unknown(context, channel, inlet, bookmark):
+        gaps.report(context, channel, Cause.CONSUMER_AWAY, only=inlet)
+    elif bookmark.heard and (missed := _missed(channel, position, begins)):
+        logs = (e for e in context.graph.children(channel) if isinstance(e, Log) and not e.closed)
+        log = next(logs, None) if inlet.log is None else None
+        if log is not None and (info := (yield from _stored(context, pushdown, log, missed))):
+            logged, missed = _divide(log, info, bookmark, missed)
+            for outlet in log.outlets.values() if logged else ():
+                had = {name: after for name, (after, _) in logged.items()}
+                upto = {name: last for name, (_, last) in logged.items()}
+                span = Since(until=info.next, had=had)
+                flow = Flow(context.graph.new_id(), log, outlet, inlet).spec(log=span)
+                catch_up = replace(flow, upto=upto, by_seq=channel.sequenced)
+                begins = later(begins, upto)
+            for gap in log.gaps if logged else ():
+                if gap.number > bookmark.heard and not gap.consumer:
+                    _notify(context, channel, inlet, gap)
+        _report(context, channel, inlet, missed)
+    offsets = later(bookmark.offsets, begins)
+    position.bookmark = replace(bookmark, offsets=offsets if bookmark.heard else {})
+    otherwise = gaps.visible_to(context, _gaps(channel, inlet, logged), channel, inlet.node)
+    number = context.graph.new_number()
+    context.tell(inlet.node, SubscriptionBegan(inlet.id, number, offsets, catch_up, (*otherwise,)))
+    if catch_up is not None:
+        # The answer shows that the node expects the flow. If none comes, it reports the gaps.
+        (ready,) = yield from Attempt[object]([(inlet.node, ReportNode(counters=False))])
+        if ready is not None:
+            context.ask(catch_up.source, OpenFlow(catch_up))
+
+
+def supplier_ended(context: Context, root: Root, own: Outlet) -> None:
+    """Record the end of a supplier for absent subscriptions, and tell the present ones."""
+    number = _note(context, root, own.supplier or "", own.stream)
+    nodes: dict[str, list[int]] = {}
+    for channel in context.graph.subtree(root) if "" in root.ends else ():
+        for inlet in channel.inlets.values() if _depends_on_ends(channel) else ():
+            if inlet.position is not None and inlet.node in context.members:
+                nodes.setdefault(inlet.node, []).extend([inlet.id] * (channel is root))
+    for node, inlets in nodes.items():
+        name = own.supplier if inlets and own.node in context.members else ""
+        context.tell(node, SupplierEnded(name or "", number, tuple(inlets)))
+
+
+def report_closed(context: Context, root: Root, inlet: Inlet, bookmark: Bookmark) -> None:
+    """A subscription across channels returns, and one of them is closed."""
+    if any(stream and number > bookmark.heard for number, stream in root.ends.values()):
+        gaps.report(context, root, Cause.CONSUMER_AWAY, only=inlet)
+
+
+def subscription_lost(context: Context, channel: Channel, inlet: Inlet) -> None:
+    """A restart would end suppliers without a record, so record the absence itself."""
+    if inlet.position is not None and context.records.durable and _depends_on_ends(channel):
+        _note(context, channel.root, _absence(inlet), 0)
+
+
+def supplier_returned(context: Context, root: Root, name: str, seq: int, idle: float) -> None:
+    """A supplier continues at `seq`, and has published nothing for `idle` seconds. Subscribers
+    that came while it was cut off lack what it published until it noticed that."""
+    served, published = root.absent.get(name, {}), context.now - idle
+    for channel in (each for each in context.graph.subtree(root) if each.sequenced):
+        for child in context.graph.children(channel):
+            if child.name not in served and child.recovery.derived_at < published:
+                gaps.report(context, child, Cause.SUPPLIER_AWAY, name, 0, seq - 1)
+        for inlet in (each for each in channel.inlets.values() if each.makes is None):
+            if inlet.position is not None and inlet.position.bookmark.heard:
+                at = channel.subscribers.get(inlet.subscriber, {}).get(name)
+                if at is not None and channel.recovers:
+                    _skipped(context, channel, inlet, {name: at})
+            elif inlet.subscriber not in served and inlet.since < published:
+                gaps.report(context, channel, Cause.SUPPLIER_AWAY, name, 0, seq - 1, only=inlet)
+
+
+def _note(context: Context, root: Root, name: str, stream: int) -> int:
+    root.ends.pop(name, None)
+    root.ends[name] = (number := context.graph.new_number()), stream
+    context.recorder.end(root, name)
+    if len(root.ends) > MAX_FORMER_MEMBERS:
+        oldest = next(filter(None, root.ends))
+        root.ends[""] = root.ends.pop(oldest)[0], 0
+        context.recorder.end(root, oldest)
+        context.recorder.end(root, "")
+    return number
+
+
+def _absence(inlet: Inlet) -> str:
+    return f"\x1f{inlet.node}"
+
+
+def _depends_on_ends(channel: Channel) -> bool:
+    """Whether a supplier may end without a trace in the offsets of the channel's outlets."""
+    return channel.sequenced or not channel.recovers
+
+
+def _is_newer(context: Context, channel: Derived, bookmark: Bookmark) -> bool:
+    """Whether another filter has the channel's name, so that the offsets cannot be compared."""
+    is_stored = channel.recovery.derived_at > context.now
+    return not is_stored and context.graph.stream(channel.recovery.born) >= bookmark.heard
+
+
+def _is_unknown(context: Context, channel: Channel, inlet: Inlet, bookmark: Bookmark) -> bool:
+    """Whether the subscription may have missed events of any supplier."""
+    ends = channel.root.ends if _depends_on_ends(channel) else {}
+    forgotten, lost = ends.get("", NOWHERE)[0], ends.get(_absence(inlet), NOWHERE)[0]
+    is_forgotten = bookmark.heard < forgotten or bookmark.heard < lost <= context.graph.era
+    return bookmark.in_doubt or is_forgotten or isinstance(channel, Log)
+
+
+def _missed(channel: Channel, position: Position, begins: Offsets) -> Ranges:
+    bookmark, upto = position.bookmark, dict(begins)
+    for name, (number, stream) in channel.root.ends.items() if _depends_on_ends(channel) else ():
+        is_missed = bookmark.heard < number < position.number or name in bookmark.unfinished
+        at = begins.get(name, NOWHERE)
+        is_known = (
+            isinstance(channel, Root) or name in channel.root.complete or _is_open(channel, name)
+        )
+        if stream and is_missed and not (at[0] == stream and is_known):
+            upto[name] = max(at if at[1] else NOWHERE, (stream, END))
+    return _beyond(bookmark.offsets, upto)
+
+
+def _is_open(channel: Channel, supplier: str) -> bool:
+    return channel.root.outlet(supplier) is not None
+
+
+def _beyond(had: Offsets, upto: Offsets) -> Ranges:
+    spans = {name: (had.get(name, NOWHERE), at) for name, at in upto.items() if at[1]}
+    return {name: (after, at) for name, (after, at) in spans.items() if after < at}
+
+
+def _stored(
+    context: Context, pushdown: Pushdown, log: Log, missed: Ranges
+) -> Change[LogInfo | None]:
+    """What a log has; None if it cannot be read now."""
+    info = None
+    for is_first in True, False:
+        stages = [each for each in log.stages.values() if each.node in context.members]
+        if len(stages) != 1:
+            return None
+        order = ReportLog(stages[0].id, "", offsets=True)
+        (info,) = yield from Attempt[LogInfo]([(stages[0].node, order)], LOG_WAIT)
+        if info is None or info.failure or list(log.outlets) != [stages[0].id]:
+            return None
+        if all(info.offsets.get(name, NOWHERE) >= upto for name, (_, upto) in missed.items()):
+            break
+        if is_first:
+            yield from pushdown.flush(log, context.now + LOG_WAIT)
+    return info
+
+
+def _divide(log: Log, info: LogInfo, bookmark: Bookmark, missed: Ranges) -> tuple[Ranges, Ranges]:
+    """The ranges that a log has, and the others."""
+    channel, logged, lacking = log.parent, Ranges(), Ranges()
+    draining = {each.supplier for each in channel.left.values()}
+    for name, (after, upto) in missed.items():
+        lacking[name] = after, upto
+        began = channel.subscribers.get(log.name, {}).get(name, NOWHERE)
+        if log.number > bookmark.heard and not (began <= after and after[0] == upto[0]):
+            continue
+        if after == NOWHERE and (_depends_on_ends(channel) or not bookmark.began):
+            if not 0 < bookmark.began < upto[0]:
+                continue
+            after = bookmark.began, 0  # earlier streams of the name were not for it
+        stored = min(upto, info.offsets.get(name, NOWHERE))
+        if upto[1] == END and isinstance(channel, Derived) and name not in channel.root.complete:
+            continue  # its supplier may return, and the filter repeat these events
+        if after < stored:
+            logged[name], lacking[name] = (after, stored), (stored, upto)
+        has_end = upto == (stored[0], END) and isinstance(channel, Root) and name not in draining
+        if stored == upto or has_end:
+            del lacking[name]
+    return logged, lacking
+
+
+def _skipped(context: Context, channel: Channel, inlet: Inlet, upto: Offsets) -> None:
+    """A subscription that has begun does not get the events before these offsets."""
+    position = inlet.position
+    if position is not None and (missed := _beyond(position.bookmark.offsets, upto)):
+        if position.bookmark.heard:
+            _report(context, channel, inlet, missed)
+        offsets = later(position.bookmark.offsets, upto)
+        position.bookmark = replace(position.bookmark, offsets=offsets)
+        context.tell(inlet.node, SubscriptionBegan(inlet.id, context.graph.new_number(), upto))
+
+
+def _report(context: Context, channel: Channel, inlet: Inlet, missed: Ranges) -> None:
+    for gap in _gaps(channel, inlet, missed):
+        span = gap.supplier, gap.first, gap.last
+        gaps.report(context, channel, gap.cause, *span, only=inlet, count=gap.count)
+
+
+def _gaps(channel: Channel, inlet: Inlet, missed: Ranges) -> list[GapRecord]:
+    anything = GapRecord(channel.known_as, Cause.CONSUMER_AWAY.value, consumer=inlet.node)
+    if len(missed) > MOST_RECORDS:
+        return [anything]
+    found = []
+    for name, (after, (stream, upto)) in missed.items():
+        gap, first = replace(anything, supplier=name), after[1] if after[0] == stream else 0
+        ended = channel.root.ends.get(name, (0, stream))[1]
+        if after[0] != stream and (after != NOWHERE or ended != stream):
+            pass  # it spans several streams, each with its own sequence numbers
+        elif channel.sequenced and first < COUNTED:
+            gap = replace(gap, first=first, last=upto - 1 if upto < COUNTED else None)
+        elif upto != END and (first < COUNTED) == (upto < COUNTED):
+            gap = replace(gap, count=upto - first)
+        found.append(gap)
+    return found
+
+
+def _repeat_notices(context: Context, channel: Channel, inlet: Inlet, heard: int) -> None:
+    """Report the gaps that were recorded while a subscription was away."""
+    for gap in gaps.gaps_of(context.graph, channel):
+        if gap.number > heard and gap.consumer in ("", inlet.node):
+            back = (e.position for e in channel.inlets.values() if e.node == inlet.node)
+            if not gap.consumer or not any(e and e.number < gap.number for e in back):
+                _notify(context, channel, inlet, gap)
+
+
+def _notify(context: Context, channel: Channel, inlet: Inlet, gap: GapRecord) -> None:
+    context.tell(inlet.node, GapNotice(gaps.shown(context, gap, channel, inlet.node), (inlet.id,)))

@@ -1,0 +1,167 @@
+"""Keeps the bookmarks of a node's subscriptions, and resumes those of the node before.
+
+A subscription that resumes holds its flows until the directory has reported what it has missed, and
+until a log has delivered what it can of that. See `directory/engine/bookmarks.py`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from activebroker.node.dataplane.flow.inlet import HOLD, InFlow, Inlet, Item
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.effects import DeliverGap
+from activebroker.protocol.bookmarks import Bookmark, SubscriptionBegan, SupplierEnded
+from activebroker.protocol.flows import FlowDropped, FlowEnded
+from activebroker.protocol.gaps import GapFound
+from activebroker.protocol.specs import Offsets, later
+
+log = logging.getLogger(__name__)
+
+LOG_SILENCE = 10.0  # seconds after which a subscription continues without the log's events
+
+
+@dataclass(slots=True)
+class _Position:
+    bookmark: Bookmark
+    is_current: bool = True  # False until the directory has made the subscription again
+    in_doubt: bool = False
+    ending: dict[int, str] = field(default_factory=dict)  # by flow, suppliers that have ended
+
+
+@dataclass(slots=True)
+class _CatchUp:
+    began: SubscriptionBegan
+    active_at: float
+    received: Offsets = field(default_factory=dict)  # at that time
+
+
+class Bookmarks:
+    """`deliver` passes on the items that an inlet has freed."""
+
+    def __init__(
+        self, plane: Plane, deliver: Callable[[Inlet, list[tuple[InFlow, Item]]], None]
+    ) -> None:
+        self.before: Mapping[int, Bookmark] = {}  # by inlet, at the node before
+        self.heard = 0
+        self.asked: set[int] = set()  # inlets that have no bookmark until they have begun
+        self.catching_up: dict[int, _CatchUp] = {}
+        self._plane, self._context, self._deliver = plane, plane.context, deliver
+        self._positions: dict[int, _Position] = {}
+
+    def opened(self, inlet: Inlet) -> None:
+        if (bookmark := self.before.get(inlet.id)) is not None:
+            self._positions[inlet.id], inlet.on_hold = _Position(bookmark, is_current=False), True
+
+    def extended(self, whole: Inlet, part: Inlet) -> None:
+        """A subscription across channels has a further one, perhaps from its absence."""
+        if whole.on_hold:
+            self._positions[part.id] = _Position(self.before[whole.id], is_current=False)
+            part.on_hold = True
+
+    def closed(self, id: int) -> None:
+        self._positions.pop(id, None)
+        self.asked.discard(id)
+        self.catching_up.pop(id, None)
+
+    def flow_opened(self, inlet: Inlet) -> None:
+        if (position := self._positions.get(inlet.id)) and not position.is_current:
+            position.in_doubt = True  # its offsets may pass a gap that is not reported yet
+
+    def began(self, body: SubscriptionBegan) -> None:
+        self.heard = body.number
+        if (inlet := self._plane.inlets.get(body.inlet)) is None:
+            return
+        position = self._positions.setdefault(inlet.id, _Position(Bookmark(began=body.number)))
+        old, resumes = position.bookmark, not position.is_current
+        offsets = body.offsets if resumes else later(old.offsets, body.offsets)
+        position.bookmark = Bookmark(body.number, offsets, old.began)
+        position.is_current = True
+        if body.catch_up is not None:
+            inlet.catch_up, position.in_doubt = body.catch_up.id, True
+            self.catching_up[inlet.id] = _CatchUp(body, self._context.now)
+        elif resumes:
+            position.in_doubt = False
+            self._release(inlet)
+
+    def supplier_ended(self, body: SupplierEnded) -> None:
+        self.heard = body.number
+        for id in body.inlets:
+            if (position := self._positions.get(id)) is not None:
+                flows = self._plane.inlets[id].flows
+                own = {e.id: body.supplier for e in flows.values() if e.supplier == body.supplier}
+                position.ending = {
+                    e: name for e, name in position.ending.items() if e in flows
+                } | own
+
+    def of_log(self, inlet: Inlet, item: object) -> None:
+        """Take the end of the flow from the log, or another sign that the log is being read."""
+        self.catching_up[inlet.id].active_at = self._context.now
+        if isinstance(item, FlowEnded):
+            self._finish(inlet, item.finished and item.error is None)
+
+    def tick(self) -> None:
+        now = self._context.now
+        for id, each in list(self.catching_up.items()):
+            inlet = self._plane.inlets[id]
+            flow = inlet.flows.get(inlet.catch_up or 0)
+            awaits_consumer = flow is not None and 2 * flow.unpaid >= flow.window
+            if awaits_consumer or each.received != inlet.received:
+                each.active_at, each.received = now, dict(inlet.received)
+            elif now - each.active_at > LOG_SILENCE:
+                self._finish(inlet, is_whole=False)
+
+    def lost(self, peer: str) -> None:
+        for id, each in list(self.catching_up.items()):
+            if each.began.catch_up is not None and each.began.catch_up.source == peer:
+                self._finish(self._plane.inlets[id], is_whole=False, gone=peer)
+
+    def depart(self) -> None:
+        """Deliver all that is held: its senders count it as delivered."""
+        for inlet in [each for each in self._plane.inlets.values() if each.on_hold]:
+            if inlet.catch_up is None:
+                self._release(inlet)
+            else:
+                self._finish(inlet, is_whole=False)
+
+    def left(self) -> dict[int, Bookmark]:
+        """The bookmarks for the next node. A subscription that has switched has no position."""
+        found = {}
+        for id, inlet in self._plane.inlets.items():
+            has_switched = self.heard and id not in self.asked and id not in self._plane.stages
+            if not (has_switched or id in self._positions):
+                continue
+            position = self._positions.get(id) or _Position(Bookmark())
+            old = position.bookmark
+            unfinished = (name for flow, name in position.ending.items() if flow in inlet.flows)
+            found[id] = replace(
+                old,
+                heard=self.heard if position.is_current else old.heard,
+                offsets=later(old.offsets, inlet.received),
+                unfinished=(*old.unfinished, *unfinished),
+                in_doubt=old.in_doubt or position.in_doubt,
+            )
+        return found
+
+    def _finish(self, inlet: Inlet, is_whole: bool, gone: str = "") -> None:
+        began = self.catching_up.pop(inlet.id).began
+        flow = began.catch_up
+        assert flow is not None
+        inlet.release([flow.outlet])
+        inlet.took(flow.upto)
+        if flow.source != gone:
+            self._plane.tell(flow.source, FlowDropped(flow.id, flow.outlet))
+        for gap in () if is_whole else began.gaps:
+            log.warning("%s", gap)
+            self._context.effects.append(DeliverGap(inlet.id, gap))
+            self._context.send(self._context.directory, GapFound(gap), ())
+        self._positions[inlet.id].in_doubt = False
+        self._release(inlet)
+
+    def _release(self, inlet: Inlet) -> None:
+        inlet.on_hold, inlet.catch_up = False, None
+        self._deliver(inlet, inlet.ended_elsewhere([HOLD], ()))

@@ -1,0 +1,41 @@
+"""How far subscriptions have come, so that they resume when their process rejoins its fabric.
+
+The directory's *numbers* rise across restarts, and its messages to a node arrive in order. So the
+last number that a node has heard tells which gaps and which ends of suppliers it has missed.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from activebroker.protocol.gaps import GapRecord
+from activebroker.protocol.specs import FlowSpec, Offsets
+from derivation.protocol import Count, Message
+
+
+class Bookmark(msgspec.Struct, frozen=True):
+    """The position of a subscription when its process lost the fabric."""
+
+    heard: Count = 0  # the directory's last number; 0 for a new subscription
+    offsets: Offsets = {}  # up to here, events have arrived, were reported, or were not for it
+    began: Count = 0  # the number at which it was first made; 0 if that is not known
+    unfinished: tuple[str, ...] = ()  # suppliers that had ended, with events still on their way
+    in_doubt: bool = False  # it was interrupted while it resumed
+
+
+class SubscriptionBegan(Message, frozen=True):
+    """Directory to a subscription's node: its flows begin at these offsets."""
+
+    inlet: int
+    number: Count
+    offsets: Offsets = {}
+    catch_up: FlowSpec | None = None  # brings the events before these offsets from a log
+    gaps: tuple[GapRecord, ...] = ()  # that remain if that flow fails
+
+
+class SupplierEnded(Message, frozen=True):
+    """Directory to a node with subscriptions; `inlets` are those to the supplier's own channel."""
+
+    supplier: str
+    number: Count
+    inlets: tuple[int, ...]

@@ -1,0 +1,96 @@
+"""Which gaps programs and operators see when a broker with a data directory restarts."""
+
+import threading
+
+import pytest
+from durable_for_tests import Brokers, Order, until
+from rich.console import Console
+
+from activebroker.directory.durability import resumption
+from activebroker.fabric import connectors
+from activebroker.fabric.session.reconnect import Reconnector
+from activebroker.http.series import of_fabric
+from activebroker.node import departure
+from activebroker.observe.report import report
+from activebroker.observe.tables import tables
+from activebroker.protocol.totals import GatherTotals
+
+
+@pytest.fixture
+def gate(monkeypatch):
+    """The process "consumer" rejoins only when this is set."""
+    opened, attempt = threading.Event(), Reconnector._attempt
+
+    def gated(self):
+        if self._runtime.name == "consumer":
+            opened.wait(60)
+        attempt(self)
+
+    monkeypatch.setattr(Reconnector, "_attempt", gated)
+    return opened
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("how", ["in time", "late", "late, with logs"])
+def test_a_subscription_has_a_gap_only_if_it_misses_events(tmp_path, monkeypatch, gate, how):
+    wait = 600 if how == "in time" else 0.2
+    monkeypatch.setattr(departure, "SUBSCRIBER_RETURN_TIMEOUT", wait)
+    monkeypatch.setattr(resumption, "PROGRAM_RETURN_TIMEOUT", wait)
+    with Brokers(tmp_path, "hub") as brokers:
+        brokers.start()
+        with brokers.connect() as supplying, brokers.connect(name="consumer") as consuming:
+            orders = supplying.channel("orders", Order)
+            channels = [orders] + [
+                orders.derive(lambda order: order.cents > 0, at=at, name=f"at {at}", keep=True)
+                for at in ("supplier", "hub")
+            ]
+            for each in channels if "logs" in how else ():
+                each.log(tmp_path / each.name, at="hub")
+            subscriptions = [consuming.channel(e.name).subscribe(timeout=30) for e in channels]
+            shop = orders.supplier("shop")
+
+            def publish(*cents):
+                for each in cents:
+                    shop.publish(Order("a", each))
+                    shop.flush(acknowledged=True)
+
+            def take():
+                return [next(filter(None, (e.content.cents for e in own))) for own in subscriptions]
+
+            publish(1, 0)
+            assert take() == [1] * 3
+            brokers.kill()
+            brokers.start()
+            until(lambda: any(each["suppliers"] for each in supplying.status()["channels"]))
+            if how != "in time":
+                publish(2)
+            gate.set()
+            until(lambda: sum(each["consumers"] for each in consuming.status()["channels"]) == 3)
+            publish(3)
+            assert "logs" not in how or take() == [2] * 3
+            assert take() == [3] * 3
+            assert [[gap.last for gap in e.gaps] for e in subscriptions] == [
+                [2] * (how == "late")
+            ] * 3
+            if how == "late":
+                with (console := Console(width=200)).capture() as shown:
+                    console.print(tables(report(supplying.status(), at=0.0)))
+                assert "events 2 to 2 of supplier 'shop' may be missing in 'orders'" in shown.get()
+                metrics = of_fabric(supplying._membership.request(GatherTotals()).fabric)
+                (metric,) = (each for each in metrics if each.name == "activebroker_gaps")
+                assert [each.value for each in metric.samples] == [1] * 3
+
+
+@pytest.mark.slow(ci=True)
+def test_a_sink_whose_program_stays_away_leaves_a_gap(tmp_path, monkeypatch, gate):
+    monkeypatch.setattr(connectors, "CHANNEL_RETURN_TIMEOUT", 0.5)
+    with Brokers(tmp_path, "hub") as brokers:
+        brokers.start()
+        with brokers.connect() as watching, brokers.connect(name="consumer") as writing:
+            orders = watching.channel("orders", Order)
+            writing.channel("orders").add_sink(tmp_path / "out.jsonl", name="out")
+            brokers.kill()
+            brokers.start()
+            (gap,) = until(orders.gaps)
+            gate.set()
+            assert (gap.cause, gap.consumer) == ("consumer_away", "out")
