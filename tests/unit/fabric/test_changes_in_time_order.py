@@ -95,7 +95,7 @@ def test_key_groups_keep_the_old_where_until_their_partitioner_has_the_new_one(f
     with counts.subscribe(timeout=30) as events, ThreadPoolExecutor(1) as pool:
         with readings.supplier() as supplier:
             upgrade, at = pool.submit(counts.upgrade, window(2)), 0
-            while wait([upgrade], 0.002).not_done:
+            while wait([upgrade], 0.05).not_done:
                 supplier.publish_batch([Reading(str(at % 7), at, level) for level in (1, 2)])
                 at += 1
             upgrade.result()
