@@ -95,3 +95,24 @@ def test_a_filter_that_continues_without_its_state_has_a_gap(tmp_path, moves):
             return
     with ab.Fabric(["atlanta", "dallas"], data=tmp_path) as fabric:
         until(lambda: has_gap(fabric))
+
+
+@pytest.mark.slow(ci=True)
+def test_a_source_waits_until_it_has_another_consumer(tmp_path, monkeypatch):
+    monkeypatch.setattr("activebroker.node.dataplane.holds.STOPPED_FILTER_TIMEOUT", 0.06)
+    monkeypatch.setattr("activebroker.node.dataplane.flow.back_pressure.MAX_RETAINED_BYTES", 1)
+    topic = System(orders(6))
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+        root = fabric.channel("orders", Order)
+        copies = root.derive(Broken, at="atlanta", name="copies", keep=True)
+        copies.add_sink(System().sink())
+        source = root.add_source(topic.source(), keep=True)
+        until(lambda: is_stopped(fabric))
+        with pytest.raises(ab.errors.DeadlineExceeded):
+            source.wait(0.3)
+        assert not copies.gaps()
+        root.add_sink(System().sink())
+        source.wait(20)
+        copies.upgrade(Copies)
+        (gap,) = copies.gaps()
+        assert topic.acknowledged == {"0": 6} and gap.first <= 3 and gap.last in (5, None)
