@@ -12,10 +12,13 @@ from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.handlers.sources import Source, Sources
 from activebroker.directory.model.roles import Sink
+from activebroker.directory.recovery.stopped_filters import stopped_below
 from activebroker.protocol.sources import ReportConnector
 from activebroker.protocol.specs import UNPLACED
 from activebroker.protocol.status import Activity, ConnectorStatus, NodeStatus, Status
 from activebroker.protocol.totals import NodeTotals
+
+UNTIL_REPAIR = "The source commits nothing until you upgrade that filter, or close its channel."
 
 
 class Connectors:
@@ -67,6 +70,10 @@ class Connectors:
             spec, kind, channel = connector.stored.spec, "source", connector.channel.name
             at = connector.stored.at if connector.run is None else connector.run.member.name
             activity = _of_source(connector, activity)
+            if connector.run is not None and not activity.error:
+                for each in stopped_below(self._context.graph, connector.channel)[:1]:
+                    why = f"The filter of channel {each.whole.name!r} was stopped. {UNTIL_REPAIR}"
+                    activity = structs.replace(activity, state="retrying", error=why)
         else:
             spec, kind, channel = connector.spec, "sink", connector.parent_name
             at = next((each.node for each in connector.stages.values()), "") or connector.node
