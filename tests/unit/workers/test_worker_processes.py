@@ -335,6 +335,7 @@ def test_the_history_is_bounded(bench, monkeypatch):
         stage.kill()
     assert saved.run(1) == [11]
     assert unsaved.run(1) == [1] and "lost its state" in unsaved.result.failures[0].error
+    assert unsaved.result.state_lost and not saved.result.state_lost
 
 
 class Random(Sum):
