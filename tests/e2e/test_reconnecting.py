@@ -312,9 +312,11 @@ def test_what_a_consumer_misses_while_it_is_cut_off_is_told(
     seen, count = play_cuts(broker, "sink")
     assert seen == sorted(set(seen)) and seen[-1] == count - 1
     told = [
-        re.match(r"(\d+) events of supplier 'S' did not come", each) for each in caplog.messages
+        re.match(r"events (\d+) to (\d+) of supplier 'S' may be missing", each)
+        for each in caplog.messages
     ]
-    assert sum(int(each.group(1)) for each in told if each) == count - len(seen)
+    missed = {n for each in told if each for n in range(int(each[1]), int(each[2]) + 1)}
+    assert missed == set(range(count)) - set(seen)
 
 
 def test_what_a_supplier_had_under_way_when_it_was_closed_comes(

@@ -36,21 +36,21 @@ Ranges = dict[str, tuple[Offset, Offset]]  # by supplier: after the first offset
 
 def subscribing(context: Context, channel: Channel, inlet: Inlet, bookmark: Bookmark) -> None:
     """Call this before a subscription is connected, and `subscribed` afterwards."""
-    root = channel.root
     inlet.position = position = Position(bookmark, context.graph.new_number())
     if _depends_on_ends(channel):
-        root.ends.setdefault("", (0, 0))
-        context.recorder.end(root, "")
+        _store_ends(context, channel.root)
     if not bookmark.heard:
         return
     _repeat_notices(context, channel, inlet, bookmark.heard)
     if isinstance(channel, Log):  # it continues from the disk
-        inlet.had = later(inlet.had, bookmark.offsets) if inlet.log is None else {}
-        position.has_all = bool(inlet.log or inlet.had)
+        if inlet.log is None and bookmark.offsets:
+            inlet.log, inlet.had = Since(had=bookmark.offsets), {}
+        position.has_all = inlet.log is not None
     elif isinstance(channel, Derived) and _is_newer(context, channel, bookmark):
         position.bookmark = replace(bookmark, offsets={}, in_doubt=True)
     elif isinstance(channel, Derived) and channel.recovers:
         is_expected = inlet.id in channel.recovery.expected and not bookmark.in_doubt
+        is_expected &= not _was_lost_earlier(context, channel, inlet, bookmark)
         position.has_all = is_expected and has_waited_for(channel, inlet.id)
     elif isinstance(channel, Derived) and inlet.id in channel.recovery.expected:
         # It is no new subscriber, so it also gets what suppliers publish again.
@@ -139,8 +139,9 @@ def report_closed(context: Context, root: Root, inlet: Inlet, bookmark: Bookmark
 
 def subscription_lost(context: Context, channel: Channel, inlet: Inlet) -> None:
     """A restart would end suppliers without a record, so record the absence itself."""
-    if inlet.position is not None and context.records.durable and _depends_on_ends(channel):
-        _note(context, channel.root, _absence(inlet), 0)
+    if inlet.position is not None and context.records.durable:
+        _store_ends(context, root := _first_root(channel))
+        _note(context, root, _absence(inlet), 0)
 
 
 def supplier_returned(context: Context, root: Root, name: str, seq: int, idle: float) -> None:
@@ -160,6 +161,11 @@ def supplier_returned(context: Context, root: Root, name: str, seq: int, idle: f
                 gaps.report(context, channel, Cause.SUPPLIER_AWAY, name, 0, seq - 1, only=inlet)
 
 
+def _store_ends(context: Context, root: Root) -> None:
+    root.ends.setdefault("", (0, 0))
+    context.recorder.end(root, "")
+
+
 def _note(context: Context, root: Root, name: str, stream: int) -> int:
     root.ends.pop(name, None)
     root.ends[name] = (number := context.graph.new_number()), stream
@@ -176,6 +182,16 @@ def _absence(inlet: Inlet) -> str:
     return f"\x1f{inlet.node}"
 
 
+def _first_root(channel: Channel) -> Root:
+    return channel if isinstance(channel, Root) else _first_root(channel.sources[0])
+
+
+def _was_lost_earlier(context: Context, channel: Channel, inlet: Inlet, bookmark: Bookmark) -> bool:
+    """Whether its process was declared dead before the fabric restarted."""
+    lost, _ = _first_root(channel).ends.get(_absence(inlet), NOWHERE)
+    return bookmark.heard < lost <= context.graph.era
+
+
 def _depends_on_ends(channel: Channel) -> bool:
     """Whether a supplier may end without a trace in the offsets of the channel's outlets."""
     return channel.sequenced or not channel.recovers
@@ -189,9 +205,10 @@ def _is_newer(context: Context, channel: Derived, bookmark: Bookmark) -> bool:
 
 def _is_unknown(context: Context, channel: Channel, inlet: Inlet, bookmark: Bookmark) -> bool:
     """Whether the subscription may have missed events of any supplier."""
-    ends = channel.root.ends if _depends_on_ends(channel) else {}
-    forgotten, lost = ends.get("", NOWHERE)[0], ends.get(_absence(inlet), NOWHERE)[0]
-    is_forgotten = bookmark.heard < forgotten or bookmark.heard < lost <= context.graph.era
+    is_forgotten = _depends_on_ends(channel) and (
+        bookmark.heard < channel.root.ends.get("", NOWHERE)[0]
+        or _was_lost_earlier(context, channel, inlet, bookmark)
+    )
     return bookmark.in_doubt or is_forgotten or isinstance(channel, Log)
 
 

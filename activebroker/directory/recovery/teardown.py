@@ -256,6 +256,7 @@ class Teardown:
         for channel in self._graph.channels.values():
             for inlet in channel.inlets.values():
                 if inlet.node == node and inlet.makes is None:
+                    bookmarks.subscription_lost(self._context, channel, inlet)
                     serving = [flow.outlet for flow in self._graph.into(inlet.id)]
                     for outlet in (*serving, *self._graph.retaining(channel, inlet.subscriber)):
                         self._context.ask(
@@ -299,7 +300,6 @@ class Teardown:
                     yield from self.remove_supplier(channel, outlet.supplier)
         for inlet in list(channel.inlets.values()):
             if inlet.node == name and inlet.makes is None:
-                bookmarks.subscription_lost(self._context, channel, inlet)
                 if isinstance(channel, Derived) and (oldest := remember_lost(channel, inlet)):
                     self._context.recorder.subscription(channel, oldest)
                 yield from self._wiring.remove_inlet(channel, inlet.id)

@@ -1,6 +1,7 @@
 """Consumers that are cut off while events flow, which drawn scenarios seldom have."""
 
 import random
+from dataclasses import replace
 
 import pytest
 from planting_for_tests import Plants, found
@@ -52,6 +53,20 @@ def test_each_event_arrives_once_or_is_reported(seed):
     outcome = run(consumer_returns(seed), record=False)
     assert not outcome.violations
     assert outcome.counts["hosts back"]
+
+
+@pytest.mark.slow(sample=10)
+@pytest.mark.parametrize("seed", range(108, 128))
+def test_also_if_the_fabric_restarts_meanwhile(seed):
+    plain = consumer_returns(seed)
+    steps = tuple(
+        replace(each, host=SOURCE, place=min(each.place, BROKERS)) if each.do == "derive" else each
+        for each in plain.steps
+        if each.do != "move"
+    )
+    options = replace(plain.options, restarts=True, data=1)
+    faults = *plain.faults, Fault((2.5, 14.5, 17.5)[seed % 3], "outage", seconds=0.5)
+    assert not run(Scenario(seed, options, steps, faults), record=False).violations
 
 
 @PLANTS.add("a subscription is not told of its gap", bookmarks, "_report")

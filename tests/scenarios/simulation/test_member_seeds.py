@@ -26,7 +26,7 @@ def _(original):
 @pytest.mark.slow(sample=2)
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_about_members_is_found(name):
-    assert found(draw(FIRST + 0), PLANTS[name])
+    assert found(draw(FIRST + 1), PLANTS[name])
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from brokers_for_tests import PATIENCE, until
+from http_for_tests import Metrics, client, embedded, stream
 from msgspec.msgpack import decode
 
 import activebroker as ab
@@ -78,6 +79,18 @@ def test_iteration_raises_between_the_events_and_continues(report):
         assert next(iter(events)).content.n == 1
         with pytest.raises(ab.errors.InvalidSubscription, match="'raise'"):
             orders.subscribe(on_gap="fail")
+
+
+def test_http_clients_the_metrics_and_the_page_show_it(report):
+    with embedded() as fabric, client(fabric.url) as http:
+        orders = fabric.channel("orders", Order)
+        with stream(http, "orders", when_slow="disconnect") as events:
+            report(orders)
+            kind, gap = next(iter(events))
+        assert (kind, gap["cause"], gap["seqs"]) == ("gap", "supplier_away", {"shop": [3, 5]})
+        assert Metrics(http)("gaps", channel="orders") == 1
+        view = http.get("/api/overview", params={"focus": "channel orders"}).json()
+        assert "events 3 to 5" in view["details"]["gaps"][0][1]
 
 
 def test_gaps_outlast_a_restart_but_not_their_channel(report, tmp_path):
