@@ -75,7 +75,7 @@ class Connection(HttpToolsProtocol):
     """uvicorn bounds neither the size of a request's head nor the time that it takes."""
 
     _timer: asyncio.TimerHandle | None = None
-    _head: int | None = 0  # its bytes so far; None while a body is read
+    _head = 0  # bytes since the last head or piece of a body, so trailers count too
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
@@ -90,12 +90,22 @@ class Connection(HttpToolsProtocol):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        before = self._head
+        idle, cycle = self.timeout_keep_alive_task, self.cycle
+        self._head += len(data)
         super().data_received(data)
-        if before is not None and self._head is not None and self._timer is not None:
-            self._head += len(data)
-            if self._head > MAX_HEAD and not self.transport.is_closing():
-                self._refuse()
+        if self.transport.is_closing() or self not in self.connections:  # it is a WebSocket
+            return
+        if self._head > MAX_HEAD:
+            self._refuse()
+        elif idle and self.cycle is cycle and self._timer is None:
+            # uvicorn cancels this timer for any bytes, such as the body of a refused request.
+            self.timeout_keep_alive_task = self.loop.call_at(
+                idle.when(), self.timeout_keep_alive_handler
+            )
+
+    def on_body(self, body: bytes) -> None:
+        self._head = 0
+        super().on_body(body)
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
@@ -121,13 +131,12 @@ class Connection(HttpToolsProtocol):
         return min(ends, key=ends.__getitem__, default=None)
 
     def _await_head(self) -> None:
-        self._head = 0
         self._timer = self._timer or self.loop.call_later(HEAD_SECONDS, self.transport.abort)
 
     def _has_head(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._head = None
+        self._timer, self._head = None, 0
 
     def _refuse(self) -> None:
         self.send_400_response(f"The request line and headers have more than {MAX_HEAD:,} bytes.")
