@@ -7,7 +7,7 @@ at the same point. The measure is a lower bound; the runner checks the exact siz
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterable, Iterable, Mapping
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from itertools import islice
@@ -20,13 +20,19 @@ from activebroker.events import Event
 from activebroker.events.columns.libraries import model_of
 from activebroker.filters.runners.watch import WATCH
 
-FIRST_CHECK = 16  # events
+FIRST_CHECK = 32  # events
+_SAMPLED = 65  # one of so many events is measured first; odd, since sizes may alternate
 _HEADER_BYTES = 16
 _DEEPEST = 8
+_NUMBERS, _STRINGS = (int, float, type(None)), (str, bytes, bytearray)
 
 
 def collected(contents: Iterable[Any]) -> list[Any]:
     """Return the output for one event as a list. Raises LimitExceeded."""
+    if type(contents) is list:  # it cannot grow, so only its encoding is at stake
+        if len(contents) >= _SAMPLED:
+            _check(contents)
+        return contents
     rest, due = iter(contents), FIRST_CHECK
     made = list(islice(rest, due))
     while len(made) == due:
@@ -79,7 +85,7 @@ class _Limited(list[Event]):
 def _check(contents: list[Any]) -> None:
     if (most := WATCH.get().output) == math.inf:
         return
-    sample = contents[:: -max(FIRST_CHECK + 1, len(contents) // 16 + 1)]
+    sample = contents[:: -max(_SAMPLED, len(contents) // 16 + 1)]
     if sum(map(_least_bytes, sample)) * len(contents) <= most * len(sample):
         return
     total = 0
@@ -96,34 +102,31 @@ def _least_bytes(content: Any) -> int:
 
 
 def _size(value: Any, seen: set[int], depth: int) -> int:
-    if value is None or isinstance(value, int | float) or id(value) in seen or not depth:
+    if isinstance(value, _NUMBERS) or id(value) in seen or not depth:
         return 1
     seen.add(id(value))  # a pickle has a shared object once
-    if isinstance(value, str | bytes | bytearray):
+    if isinstance(value, _STRINGS):
         return len(value)
     if isinstance(value, np.ndarray):
         return value.size
-    parts: Iterable[Any]
-    if isinstance(value, Mapping):
-        parts = value.values()
-    elif isinstance(value, list | tuple | set | frozenset):
-        parts = value
-    else:
-        parts = _fields(value)
-    return sum(_size(part, seen, depth - 1) for part in parts)
-
-
-def _fields(value: Any) -> Iterable[Any]:
-    """The values that are stored of a record or of a plain object."""
-    if (names := _field_names(value.__class__)) is None:
-        return getattr(value, "__dict__", {}).values()
-    return [getattr(value, name, None) for name in names]
+    total = 0
+    for part in _parts_of(value.__class__)(value):
+        total += 1 if isinstance(part, _NUMBERS) else _size(part, seen, depth - 1)
+    return total
 
 
 @lru_cache(maxsize=64)
-def _field_names(cls: type) -> tuple[str, ...] | None:
+def _parts_of(cls: type) -> Callable[[Any], Iterable[Any]]:
+    """Return a function that gives the stored values of a container, record or plain object."""
+    if issubclass(cls, Mapping):
+        return lambda value: value.values()
+    if issubclass(cls, list | tuple | set | frozenset):
+        return lambda value: value
     with suppress(EventTypeError):
         if (model := model_of(cls)) is not None:
-            return tuple(model.fields)
+            names = tuple(model.fields)
+            return lambda value: [getattr(value, name, None) for name in names]
     hooks = "__getstate__", "__reduce__", "__reduce_ex__"
-    return None if all(getattr(cls, name) is getattr(object, name) for name in hooks) else ()
+    if all(getattr(cls, name) is getattr(object, name) for name in hooks):
+        return lambda value: getattr(value, "__dict__", {}).values()
+    return lambda value: ()

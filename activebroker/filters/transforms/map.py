@@ -113,13 +113,15 @@ class FlatMap(Map):
     def _contents(self, returned: Any) -> Iterable[Any]:
         if returned is None:
             return ()
-        if type(returned) not in (list, tuple, GeneratorType) and is_single(type(returned)):
+        if (cls := type(returned)) is list or cls is tuple:
+            return [content for content in returned if content is not None]
+        if cls is GeneratorType:
+            return (as_yielded(content) for content in returned if content is not None)
+        if is_single(cls):
             refuse_unrun(returned)
-            raise InvalidFilter(not_several(type(returned)))
+            raise InvalidFilter(not_several(cls))
         if isinstance(returned, set | frozenset):  # a recovery has to repeat the order
             raise InvalidFilter("flat_map needs items in a fixed order: return sorted(the set).")
-        if type(returned) is GeneratorType:
-            returned = map(as_yielded, returned)
         return (content for content in returned if content is not None)
 
 
