@@ -6,12 +6,14 @@ import logging
 import re
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, InvalidArgument, LimitExceeded
 from activebroker.events import JSON, Batch, EventType, dump, from_table
+from activebroker.events.columns.kinds import unpacked
 from activebroker.filters.tables.keys import field_values
 from activebroker.io.connector import Context
 from activebroker.io.driver.numbered import Numbered
@@ -24,6 +26,7 @@ from predicate_extract import TRUE, Field
 
 log = logging.getLogger(__name__)
 _MEASURED = 8  # one of so many blocks is decoded on trial, until the type is known
+_PIECE, _SLICE = 1024, 16_384  # rows that are measured at a time: of objects, and in Arrow
 _SLACK = 2  # sizes are estimates here; the table's keeper checks the exact one
 _ROUNDED = re.compile(r"\d([.,]\d+)?E\+\d\d")  # what a spreadsheet makes of a long number
 
@@ -43,6 +46,10 @@ def read_rows(
     if type is None and isinstance(given, list | tuple):
         are_dicts = not given or isinstance(given[0], Mapping)
         type = JSON if are_dicts else EventType.of(given[0].__class__)
+    if isinstance(given, list | tuple) or hasattr(given.__class__, "iloc"):
+        _check_objects(given, type, max_bytes)
+    elif hasattr(given, "__arrow_c_stream__"):
+        given = _collected(given, max_bytes)
     if type is not None and not isinstance(given, Source):
         if type.untyped and hasattr(given, "__arrow_c_stream__"):
             given = pa.table(given).to_pylist()
@@ -57,6 +64,34 @@ def read_rows(
     type = _inferred(found, key, others)
     is_text = any(isinstance(records.block, CsvRows) for records in found)
     return Rows(type, _batches(found, type, key, max_bytes), is_text)
+
+
+def _check_objects(given: Any, type: EventType | None, max_bytes: int) -> None:
+    """Refuse a list or pandas frame that is far too large, without converting all of it."""
+
+    def size(part: Any) -> int:
+        if isinstance(part, list | tuple) or (type is not None and not type.untyped):
+            return sum(each.nbytes for each in from_table(type or JSON, part, "table", "", 0, 0))
+        return int(pa.table(part).nbytes)
+
+    rows, step = getattr(given, "iloc", given), len(given) // _PIECE + 1
+    with suppress(EventRefused, TypeError, ValueError):  # the whole conversion names the bad row
+        if step > 1 and step * size(rows[::step]) > _SLACK * max_bytes:
+            sizes = (size(rows[at : at + _PIECE]) for at in range(0, len(given), _PIECE))
+            if any(total > _SLACK * max_bytes for total in accumulate(sizes)):
+                raise _too_large("these rows", max_bytes)
+
+
+def _collected(stream: Any, max_bytes: int) -> pa.Table:
+    """Read an Arrow stream, which may be endless, unless it is far too large."""
+    reader, batches, size = pa.RecordBatchReader.from_stream(stream), [], 0
+    for batch in reader:
+        batches.append(batch)
+        for at in range(0, len(batch), _SLICE):
+            size += sum(unpacked(column).nbytes for column in batch.slice(at, _SLICE).columns)
+            if size > _SLACK * max_bytes:
+                raise _too_large("the frame", max_bytes)
+    return pa.Table.from_batches(batches, reader.schema)
 
 
 def _batches(
@@ -86,7 +121,7 @@ def _batches(
             )
         if (batch := numbered.batch(decoded, type, 0)) is not None:
             if (size := size + len(dump(batch)[0])) > _SLACK * max_bytes:
-                raise _too_large(records, max_bytes)
+                raise _too_large(records.origin, max_bytes)
             batches.append(batch)
             for field in key if isinstance(records.block, CsvRows) else ():
                 _check_digits(field_values(batch, field), records.origin)
@@ -119,7 +154,7 @@ def _held(
         if estimate > _SLACK * max_bytes:
             for each in found[count:]:
                 if (measured := measured + _size(each, key, others)) > _SLACK * max_bytes:
-                    raise _too_large(each, max_bytes)
+                    raise _too_large(each.origin, max_bytes)
             estimate, count = measured, len(found)
     return found
 
@@ -132,9 +167,9 @@ def _size(records: Records, key: Sequence[str], others: Sequence[str]) -> int:
     return 0
 
 
-def _too_large(records: Records, max_bytes: int) -> LimitExceeded:
+def _too_large(origin: str, max_bytes: int) -> LimitExceeded:
     return LimitExceeded(
-        f"A table of {records.origin} has more than max_bytes = {max_bytes:_}. Raise max_bytes, or "
+        f"A table of {origin} has more than max_bytes = {max_bytes:_}. Raise max_bytes, or "
         "give a type= with fewer fields."
     )
 

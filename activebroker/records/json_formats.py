@@ -56,7 +56,7 @@ def json_format(text: bytes, final: bool, expects_lines: bool) -> str | None:
             "format=csv"
         )
     line, newline, _ = text.lstrip()[: spans.MOST_BYTES + 1].partition(b"\n")
-    if not newline and not final and len(line) <= spans.MOST_BYTES:
+    if first and not newline and not final and len(line) <= spans.MOST_BYTES:
         return None
     line = line.rstrip()
     if expects_lines:
