@@ -51,6 +51,12 @@ def check_complete(output: str, code: int) -> None:
     whole, selected, sent = map(float, sizes)
     assert whole > selected >= sent > 0
     assert "No process of ours is left" in output
+    assert "WARNING" not in output and "have waited" not in output
+
+
+def check_short(output: str) -> None:
+    lines = output.splitlines()
+    assert len(lines) <= 24 and max(map(len, lines)) <= 100, output
 
 
 def interrupt_amid(process: "subprocess.Popen[str]") -> str:
@@ -78,6 +84,16 @@ def test_quick_in_one_process() -> None:
     with demo("--quick", "--local", "--no-spark") as process:
         output, _ = process.communicate(timeout=100)
     check_complete(output, process.returncode)
+    check_short(output)
+
+
+@pytest.mark.slow
+def test_details() -> None:
+    with demo("--quick", "--local", "--no-spark", "--details") as process:
+        output, _ = process.communicate(timeout=100)
+    check_complete(output, process.returncode)
+    for heading in ("predicate at the source", "bytes without", "checksum got"):
+        assert heading in output
 
 
 @pytest.mark.slow
@@ -94,6 +110,7 @@ def test_quick_on_ray_and_spark() -> None:
     with demo("--quick") as process:
         output, _ = process.communicate(timeout=230)
     check_complete(output, process.returncode)
+    check_short(output)
 
 
 @pytest.mark.ray

@@ -22,6 +22,9 @@ def demo(
     ui: Annotated[
         bool, typer.Option("--ui", help="Replay slowly, and open the live page in a browser.")
     ] = False,
+    details: Annotated[
+        bool, typer.Option("--details", help="Also show predicates, each flow, and checksums.")
+    ] = False,
 ) -> None:
     """Replay the flights of 2013 through filters that move while events flow, and check all.
 
@@ -39,7 +42,13 @@ def demo(
         ) from error
 
     try:
-        good = show(months=1 if quick else 12, on_ray=not local, on_spark=not no_spark, ui=ui)
+        good = show(
+            months=1 if quick else 12,
+            on_ray=not local,
+            on_spark=not no_spark,
+            ui=ui,
+            details=details,
+        )
     except KeyboardInterrupt:
         raise typer.Exit(INTERRUPTED) from None
     if not good:

@@ -46,6 +46,10 @@ class Replay:
         """Hand the fan-out to a broker. Raises UnknownPlace, MoveFailed."""
         self._supplier.offload(to)
 
+    def close(self) -> None:
+        """End the stream, so that it holds no watermark."""
+        self._supplier.close()
+
     def stop(self) -> None:
         """Publish no more."""
         self._stop.set()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
@@ -16,6 +16,8 @@ from activebroker.cli.demo.expected import Verdict
 from activebroker.cli.demo.flights import ORIGINS
 from activebroker.cli.demo.traffic import Flow
 
+WIDTH = 100  # columns, without --details
+
 
 @dataclass(frozen=True, slots=True)
 class Switch:
@@ -25,6 +27,18 @@ class Switch:
     begun: float
     ended: float
     still_to_come: int
+
+
+def summary(flights: int, found: Iterable[tuple[str, Verdict]], places: Sequence[str]) -> Table:
+    """One short row for each filter. `places` is empty if they are not known."""
+    table = Table("filter", title=f"Results for {flights:,} flights", title_justify="left")
+    if places:
+        table.add_column("ran at")
+    table.add_column("results", justify="right")
+    table.add_column("against pandas")
+    for row, (name, verdict) in enumerate(found):
+        table.add_row(name, *places[row : row + 1], f"{verdict.got:,}", _verdict(verdict))
+    return table
 
 
 def filters(rows: Iterable[tuple[Channel, str, str]]) -> Table:
@@ -108,10 +122,14 @@ def verdicts(found: Iterable[tuple[str, Verdict]]) -> Table:
             "in order" if verdict.in_order else "broken",
             f"{verdict.expected_checksum:016x}",
             f"{verdict.got_checksum:016x}",
-            Text("equal", "green") if verdict.good else Text("DIFFERENT", "bold"),
+            _verdict(verdict),
             style=None if verdict.good else "red",
         )
     return table
+
+
+def _verdict(verdict: Verdict) -> Text:
+    return Text("equal", "green") if verdict.good else Text("DIFFERENT", "bold")
 
 
 def _numbers(flow: Flow) -> tuple[str, ...]:

@@ -28,6 +28,7 @@ from activebroker.cli.demo.processes import Processes
 from activebroker.cli.demo.replay import CHANNEL
 from activebroker.cli.demo.traffic import Traffic
 from activebroker.cli.support.console import console as make_console
+from activebroker.core.environment import environment
 from activebroker.core.errors import DeadlineExceeded
 
 DAYS = {1: 31, 12: 365}
@@ -39,15 +40,19 @@ WINDOW, PATTERN = "LateCounts", "LateAgain"  # their last results come when the 
 END = 15.0  # seconds for processes to end
 
 
-def show(months: int, *, on_ray: bool, on_spark: bool, ui: bool = False) -> bool:
+def show(
+    months: int, *, on_ray: bool, on_spark: bool, ui: bool = False, details: bool = False
+) -> bool:
     """Run the demo; True when all is as computed with pandas and no process is left."""
     begun = time.monotonic()
     console = make_console()
+    if not details:
+        console.width = min(console.width, report.WIDTH)
     processes = Processes()
     stack = ExitStack()
     try:
         run = _Run(console, processes, months, on_ray=on_ray, on_spark=on_spark, ui=ui)
-        good = run.all(stack)
+        good = run.all(stack, details)
     except KeyboardInterrupt:
         console.print("Interrupted: ending what was started.")
         raise
@@ -87,7 +92,7 @@ class _Run:
         self._on_spark = on_spark
         self._http = page.options() if ui else None
 
-    def all(self, stack: ExitStack) -> bool:
+    def all(self, stack: ExitStack, details: bool) -> bool:
         self._expect()
         self._set_up(stack)
         if self._http is not None:
@@ -98,7 +103,7 @@ class _Run:
         self._setting.fabric.channel(CHANNEL).close()
         for consumer in self._consumers.values():
             consumer.join(QUIET)
-        return self._report(switch)
+        return self._report(switch, details)
 
     # --- before -------------------------------------------------------------------------------
 
@@ -122,7 +127,9 @@ class _Run:
         started: Future[None] | None = None
         if self._on_spark:
             from activebroker import spark
+            from activebroker.spark.jvm.java import quiet_java_home
 
+            stack.enter_context(environment(JAVA_HOME=str(quiet_java_home())))
             # Beside the rest: most of both is waiting.
             self._say("Starting Spark.")
             stack.callback(spark.stop)
@@ -168,6 +175,7 @@ class _Run:
         airports, off = self._setting.airports, self._consumers[OffTheMean.__name__]
         half = len(self._expected[OffTheMean.__name__]) // 2
         switch: report.Switch | None = None
+        still_open = list(airports)
         for airport in airports:
             airport.start()
         counts, changed, ticks = self._counts(), time.monotonic(), 0
@@ -185,6 +193,11 @@ class _Run:
                 self._processes.look()
             if switch is None and off.seen >= half:
                 switch = self._move(off)
+            if switch is not None and still_open and all(each.finished for each in airports):
+                # The last windows must not wait for idle airports until Spark has caught up.
+                self._traffic.look()
+                while still_open:
+                    still_open.pop().close()
         if switch is None:
             raise DeadlineExceeded(
                 f"Nothing came for {QUIET:g} s, and {OffTheMean.__name__} is not half-way: it has "
@@ -216,37 +229,41 @@ class _Run:
 
     # --- after --------------------------------------------------------------------------------
 
-    def _report(self, switch: report.Switch) -> bool:
+    def _report(self, switch: report.Switch, details: bool) -> bool:
         late, off, strong, window, pattern = self._consumers.values()
-        airports = self._setting.airports
         node = "Ray node" if self._on_ray else "broker"
         is_scripted = self._http is None  # from the page, any filter may have been moved
-        if is_scripted:
-            self._console.print(
-                report.filters(
-                    [
-                        (late.channel, "each supplier", "Arrow columns: no Python runs"),
-                        (off.channel, f"consumer, then {node} atlanta", "Python"),
-                        (strong.channel, "Spark", "Spark")
-                        if self._on_spark
-                        else (strong.channel, f"{node} dallas", "Python (--no-spark)"),
-                        (window.channel, f"{node} atlanta", "a window, on columns"),
-                        (pattern.channel, f"{node} dallas", "a pattern, for the rows that matter"),
-                    ]
-                )
-            )
-        missed = self._traffic.missed({each.origin: each.total for each in airports})
-        self._console.print(report.links(self._traffic.flows(), missed))
-        self._say(report.saved(self._traffic.flows(), sum(self._traffic.on_wire.values())))
-        if is_scripted:
-            pauses = gaps(off.arrivals, switch.begun, switch.ended)
-            self._console.print(report.switch_over(OffTheMean.__name__, switch, pauses))
+        filters = [
+            (late.channel, "each supplier", "Arrow columns: no Python runs"),
+            (off.channel, f"consumer, then {node} atlanta", "Python"),
+            (strong.channel, "Spark", "Spark")
+            if self._on_spark
+            else (strong.channel, f"{node} dallas", "Python (--no-spark)"),
+            (window.channel, f"{node} atlanta", "a window, on columns"),
+            (pattern.channel, f"{node} dallas", "a pattern, for the rows that matter"),
+        ]
         verdicts = [
             (name, expected.compare(self._expected[name], consumer.frame()))
             for name, consumer in self._consumers.items()
         ]
-        self._console.print(report.verdicts(verdicts))
         good = all(verdict.good for _, verdict in verdicts)
+        if details:
+            if is_scripted:
+                self._console.print(report.filters(filters))
+            published = {airport.origin: airport.total for airport in self._setting.airports}
+            missed = self._traffic.missed(published)
+            self._console.print(report.links(self._traffic.flows(), missed))
+        if details or not good:
+            self._console.print(report.verdicts(verdicts))
+        else:
+            places = [place for _, place, _ in filters] if is_scripted else []
+            self._console.print(report.summary(self._total, verdicts, places))
+        self._say(report.saved(self._traffic.flows(), sum(self._traffic.on_wire.values())))
+        if is_scripted:
+            pauses = gaps(off.arrivals, switch.begun, switch.ended)
+            self._console.print(report.switch_over(OffTheMean.__name__, switch, pauses))
+        if not details:
+            self._say("Add --details for the predicates, the traffic of each flow, and checksums.")
         for name, consumer in self._consumers.items():
             if consumer.channel.errors:
                 good = False

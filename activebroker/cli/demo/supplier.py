@@ -1,7 +1,7 @@
 """A supplier in a process of its own: outside the Ray cluster, with the core install alone.
 
-The process obeys lines on its standard input (`start`, `offload BROKER`) and answers on its
-output. It ends when its input does, so it cannot outlive the demo.
+The process obeys lines on its standard input (`start`, `offload BROKER`, `close`) and answers on
+its output. It ends when its input does, so it cannot outlive the demo.
 """
 
 from __future__ import annotations
@@ -73,6 +73,10 @@ class ReplayProcess:
         self._say(f"offload {to}")
         self._answer("to hand over its fan-out", OFFLOAD)
 
+    def close(self) -> None:
+        self._say("close")
+        self._answer("to close", OFFLOAD)
+
     def stop(self) -> None:
         """End the process: by itself, or else by force."""
         with suppress(BrokenPipeError):
@@ -136,6 +140,9 @@ def main(address: str, origin: str, months: int, pace: float) -> None:
                 case ["start"]:
                     replay.start()
                     threading.Thread(target=_report, args=(replay,), daemon=True).start()
+                case ["close"]:
+                    replay.close()
+                    _say("closed")
                 case ["offload", to]:
                     try:
                         replay.offload(to)

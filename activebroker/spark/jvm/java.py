@@ -61,6 +61,15 @@ def java_home() -> Path:
     return _packaged()
 
 
+def quiet_java_home() -> Path:
+    """Return a Java home that starts without the incubator module, about which Java warns."""
+    home = java_home()
+    if sys.platform != "win32" and home.parent != _cache_dir():
+        with suppress(JavaNotFound):  # the cache cannot be written
+            return _with_launcher(home, _cache_dir())
+    return home
+
+
 @cache
 def _home_of(java: str, oldest_only: bool) -> Path | None:
     """The home that this program itself names; None if its version is unfit, or it does not run."""
