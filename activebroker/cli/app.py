@@ -28,7 +28,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from activebroker import __version__
-from activebroker.cli.support.process_state import restoring_process_state
+from activebroker.cli.process_state import restoring_process_state
 from activebroker.core.escaping import indented
 from activebroker.core.limits import GARBAGE
 
