@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import logging
 import os
+import random
 import signal
+import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
+from pathlib import Path
 from typing import Any
 
 import hypothesis
 import pytest
 import sizes_for_tests
 from brokers_for_tests import Brokers, OnRay, Plain, joining, until
+from leaks_for_tests import forget_modules, global_state, leaks
 from xdist.scheduler import LoadGroupScheduling
 
 import activebroker as ab
@@ -38,19 +41,26 @@ BROKERS = ("atlanta", "dallas", "houston")
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="Also slow tests, and searches in full.")
     parser.addoption("--ci", action="store_true", help="Also slow(ci=True), and longer searches.")
+    parser.addoption("--ci-only", action="store_true", help="What --ci adds to the default run.")
     parser.addoption(
         "--rounds", type=int, default=0, help="As --slow, and whole tables, so many rounds each."
     )
     parser.addoption("--seed", type=int, default=1, help="What is drawn in them depends on it.")
+    parser.addoption("--shuffle", type=int, metavar="SEED", help="Run the tests in a random order.")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(50_000, 50)
-    sizes_for_tests.ci = config.getoption("ci")
+    sizes_for_tests.ci = config.getoption("ci") or config.getoption("ci_only")
     sizes_for_tests.whole = bool(config.getoption("slow") or config.getoption("rounds"))
     # A busy machine is slow; whatever does not end is ended by the time limit of its test.
     examples = sizes_for_tests.share(100)
-    hypothesis.settings.register_profile("no pace", deadline=None, max_examples=examples)
+    hypothesis.settings.register_profile(
+        "no pace",
+        deadline=None,
+        max_examples=examples,
+        suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    )
     hypothesis.settings.load_profile("no pace")
 
 
@@ -80,22 +90,33 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not config.getoption("rounds"):
         items[:] = [item for item in items if item.get_closest_marker("table") is None]
     if not sizes_for_tests.whole:
-        items[:] = _quick(items)
+        items[:] = _quick(items, config.getoption("ci_only"))
+    if (seed := config.getoption("shuffle")) is not None:
+        _shuffle(items, random.Random(seed))
     _gather(items)
 
 
-def _quick(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+def _shuffle(items: list[pytest.Item], rng: random.Random) -> None:
+    """Shuffle the files, and the tests of each. A file stays together, for its fixtures."""
+    ranks = {path: rng.random() for path in sorted({item.path for item in items})}
+    items.sort(key=lambda item: (ranks[item.path], rng.random()))
+
+
+def _quick(items: list[pytest.Item], ci_only: bool) -> Iterator[pytest.Item]:
     """The tests that are not slow, and of one that is `slow(sample=n)` every nth case. With
-    `--ci`, also all that are `slow(ci=True)`."""
+    `--ci`, also all cases of `slow(ci=True)`, and every nth of `slow(ci=n)`."""
     cases: Counter[str] = Counter()
     for item in items:
         test = item.nodeid.partition("[")[0]
         slow = item.get_closest_marker("slow")
-        options = {"sample": 1} if slow is None else slow.kwargs
-        is_sampled = "sample" in options and cases[test] % options["sample"] == 0
-        if is_sampled or (sizes_for_tests.ci and options.get("ci")):
-            yield item
+        steps = {"sample": 1} if slow is None else slow.kwargs
+        runs = {run for run, step in steps.items() if step and cases[test] % step == 0}
         cases[test] += 1
+        if "sample" in runs:
+            if not ci_only or item.get_closest_marker("longer_in_ci"):
+                yield item
+        elif "ci" in runs and sizes_for_tests.ci:
+            yield item
 
 
 def _gather(items: list[pytest.Item]) -> None:
@@ -146,7 +167,7 @@ class ByFile(LoadGroupScheduling):
     time, the cores would be idle. A file in `LONG` would keep one process busy after the others.
     """
 
-    WAITING = ("tests/e2e/", "tests/unit/fabric/")
+    WAITING = ("tests/e2e/",)
     LONG = (
         "tests/e2e/test_deployment_page",
         "tests/unit/predicates/test_fields_over_the_wire",
@@ -187,11 +208,21 @@ def _cpu_seconds(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _loggers_as_they_were() -> Iterator[None]:
-    """The commands of the simulator and the broker set levels for the rest of their process."""
+def _a_test_leaves_no_global_state() -> Iterator[None]:
+    """A leak fails the test that causes it, rather than whichever test comes later."""
+    before = global_state()
     yield
-    for part in ("", ".node", ".directory", ".io", ".filters"):
-        logging.getLogger(f"activebroker{part}").setLevel(logging.NOTSET)
+    if changed := leaks(before):
+        pytest.fail(f"The test has changed global state: {', '.join(changed)}", pytrace=False)
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path) -> Iterator[Path]:
+    """Its modules go with the folder, so that another test can use their names."""
+    imported = len(sys.modules)
+    yield tmp_path
+    if len(sys.modules) != imported:
+        forget_modules(tmp_path)
 
 
 @pytest.fixture

@@ -121,7 +121,7 @@ def run_to_end(path, **options):
             writing.sink.finish()
 
 
-@pytest.mark.slow(sample=20)
+@pytest.mark.slow(ci=20)
 @pytest.mark.parametrize("kind", ["parquet", "json", "jsonl", "csv.gz", "json.zst"])
 @pytest.mark.parametrize("way", ["create", "append", "overwrite", "rolling"])
 def test_a_crash_at_any_step_loses_and_repeats_nothing(tmp_path, kind, way):

@@ -47,6 +47,7 @@ def failure(path, positions=None, **options):
     return raised.value
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("kind", NAMES)
 def test_a_format_is_known_by_its_name_or_its_content(tmp_path, kind):
     for name in (f"in.{kind}", "in"):

@@ -252,7 +252,9 @@ class _Nothing(list):
         pass
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("name", ["app.log", ""], ids=["file", "folder"])
+@pytest.mark.longer_in_ci
 def test_whatever_happens_around_crashes_each_line_has_one_number(tmp_path, name):
     for seed in range(guarding(60)):
         draw, numbers = random.Random(seed), count()

@@ -50,7 +50,7 @@ def regions(number):
     ids=repr,
 )
 @pytest.mark.parametrize("first", [0, 5])
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=18, ci=3)
 def test_a_sink_waits_while_the_server_takes_nothing(how, options, first):
     take = refusing(how, lambda attempt, _: first <= attempt < 30)
     with Scripted(take=take) as server, writing(server.url(), **options) as sink:

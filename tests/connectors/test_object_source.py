@@ -134,7 +134,7 @@ def small_blocks(monkeypatch):
     monkeypatch.setattr(parquet_reader, "FETCHED", 30_000)
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow(sample=9, ci=2)
 @pytest.mark.parametrize("name", FORMATS)
 def test_each_format_resumes_in_the_middle(s3, small_blocks, name):
     s3.store.put(name, FORMATS[name](range(600)))
@@ -213,6 +213,7 @@ def test_nothing_is_read_before_its_plan_is_committed(s3):
         assert not any(len(e.block) for _ in range(9) for e in reader.source.read(0))
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("name", ["a.jsonl", "a.parquet"])
 @pytest.mark.parametrize("follow", [False, True])
 @pytest.mark.parametrize("deletes", [False, True])
@@ -233,6 +234,7 @@ def test_an_object_changes_while_it_is_read(s3, small_blocks, caplog, name, foll
             assert read(s3.url(""), reader.positions[-1]) == [-1]
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("name", ["a.csv", "a.jsonl.gz", "a.jsonl.zst", "a.parquet"])
 @pytest.mark.parametrize("limit", [5000, 120_000])
 def test_a_network_error_is_no_damage(s3, small_blocks, monkeypatch, name, limit):
@@ -273,7 +275,7 @@ def test_folders_are_columns(s3):
     assert read(s3.url("**/*.parquet")) == [0, 1]
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow(sample=3, ci=2)
 @pytest.mark.parametrize("name", ["a.csv", "a.jsonl.gz", "a.parquet"])
 def test_a_run_infers_the_type_and_ends(s3, tmp_path, name):
     def run(path, to=tmp_path / "out.jsonl"):
@@ -289,6 +291,7 @@ def test_a_run_infers_the_type_and_ends(s3, tmp_path, name):
     assert json.loads((tmp_path / "out.jsonl").read_text())["n"] == 6
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("follow", [False, True])
 def test_a_table_is_whole_before_its_first_lookup(s3, follow):
     for n in range(20):
@@ -356,6 +359,7 @@ def listing(times):
     return {each.id: each for each in versions}
 
 
+@pytest.mark.slow(sample=7, ci=True)
 @pytest.mark.parametrize("seed", range(10))
 def test_each_object_is_planned_once_across_restarts(monkeypatch, seed):
     monkeypatch.setattr(ledger, "PLANNED", 3)

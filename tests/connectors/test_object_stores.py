@@ -67,6 +67,7 @@ def test_one_of_racing_swaps_wins(store, rounds):
                 tag = winner[1]
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("creates", [True, False])
 def test_a_writer_frozen_at_any_line_neither_blocks_nor_undoes_its_successor(tmp_path, creates):
     def frozen_at(line):

@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 from activebroker.cli import app
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize(
     ("where", "months"),
     [

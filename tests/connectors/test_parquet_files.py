@@ -94,6 +94,8 @@ def is_wanted(predicate, content):
         return True
 
 
+@pytest.mark.slow(ci=True)
+@pytest.mark.longer_in_ci
 def test_no_wanted_row_is_skipped_and_rows_keep_their_numbers(tmp_path):
     path, skipped = tmp_path / "in.parquet", 0
     for seed in range(guarding(160)):

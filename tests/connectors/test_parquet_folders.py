@@ -104,6 +104,7 @@ def test_a_column_of_the_file_wins(tmp_path):
     assert contents(tmp_path, cls=JSON, wanted=where_of("n = 1", JSON)) == [{"n": 1}]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("type", [EventType.of(Sale), JSON], ids=["typed", "Json"])
 @pytest.mark.parametrize(
     ("where", "numbers"),

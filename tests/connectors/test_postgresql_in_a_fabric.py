@@ -31,6 +31,7 @@ class Payment:
     at: Annotated[datetime, ab.Zone("UTC")]
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("options", [{}, {"follow": True, "increasing": "at", "poll_seconds": 999}])
 def test_a_lookup_table_is_whole_when_it_is_first_read(pg, options):
     pg.sql("""CREATE TABLE t AS SELECT id, id AS at FROM generate_series(1, 12000) id;
@@ -48,6 +49,7 @@ def test_a_lookup_table_is_whole_when_it_is_first_read(pg, options):
             assert table[1]["at"] == 20000
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("type", [Payment, ab.Json])
 def test_windows_and_maps_are_written(pg, type):
     if type is ab.Json:  # its windows have epoch seconds
@@ -88,6 +90,7 @@ def test_a_commit_whose_answer_is_lost_is_not_repeated(pg):
     assert [each["number"] for each in pg.server.written()] == [0, 1]
 
 
+@pytest.mark.slow(ci=True)
 def test_a_row_that_is_refused_only_when_it_is_written_again_is_reported(pg):
     pg.sql("CREATE TABLE t (id int PRIMARY KEY)")
 

@@ -87,6 +87,7 @@ FULL = Everything(
 )
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @BOTH
 @pytest.mark.parametrize(
     "contents",
@@ -121,6 +122,7 @@ def test_a_type_gains_a_field(pg):
     assert [at for (at,) in pg.sql("SELECT at FROM t")] == [None, None, None, date.max, None]
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @BOTH
 @pytest.mark.parametrize("make", [Item, dict])
 def test_awkward_values_stay_text(pg, key, make):
@@ -164,6 +166,7 @@ def test_an_existing_table_converts_values_and_fills_in_the_rest(pg, key):
     assert second["note"] == "none"
 
 
+@pytest.mark.slow(ci=True)
 @BOTH
 def test_a_value_is_stored_alike_whatever_else_its_batch_has(pg, key):
     types = "int", "numeric", "real", "text", "bool", "jsonb", "timestamp", "timestamptz", "text[]"
@@ -200,6 +203,7 @@ def test_a_view_takes_rows_and_none_gets_a_serial(pg):
     assert pg.reader(table="v").ids() == [1, 7, 8]
 
 
+@pytest.mark.slow(ci=True)
 def test_a_batch_of_changes_has_the_effect_of_one_after_the_other(pg):
     pg.sql("CREATE TABLE t (a int, b text, x int, y int, PRIMARY KEY (a, b))")
     sink, draw, model = pg.sink(key="a,b"), random.Random(1), {}
@@ -243,6 +247,7 @@ def test_a_table_that_refuses_all_rows_fails_the_sink_at_each_attempt(pg):
         assert sink.open(ab.io.Context("out", "id1", batch.type)) == b"1"
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(
     ("states", "error"),
     [

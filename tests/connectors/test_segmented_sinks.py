@@ -451,6 +451,7 @@ def test_dictionaries_that_cannot_be_merged_are_sorted_apart():
     assert pa.concat_tables(found)["c"].to_pylist() == texts[0][::2] + texts[1][::2]
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize("options", [{}, {"partition_by": "odd"}])
 @pytest.mark.parametrize("at", [None, "atlanta"])
 def test_a_program_with_a_data_directory_rolls_when_it_ends(tmp_path, options, at):

@@ -265,6 +265,7 @@ def test_the_time_is_that_of_a_window_with_any_type():
                 assert [each.content.n for each in results] == [2, 6]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(
     ("end", "encoding"), [("\n", "utf-8"), ("\r\n", "utf-16"), ("\r", "utf-8")]
 )

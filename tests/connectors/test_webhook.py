@@ -180,6 +180,7 @@ def test_a_batch_has_one_url(channel, server):
     assert len({key for each in bodies(server) for [key] in each}) == 6
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(("status", "options"), [(400, {}), (413, {}), (500, {"retries": 2})])
 def test_only_the_refused_events_of_a_batch_are_dead_letters(channel, server, status, options):
     bad = {0, 1, 2, 3, 17, 39}
@@ -200,6 +201,7 @@ def test_a_404_is_the_fault_of_the_event_that_names_the_url(channel, server):
     assert len(deliver(channel, server.url + "/{n}", numbered(3))) == 1
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize(("status", "count"), [(307, 1), (401, 1), (404, 1), (400, 3), (400, 50)])
 def test_a_fault_of_all_events_keeps_the_position(channel, server, status, count):
     server.answer = lambda seen: 200 if seen.headers["A"] else (status, {"Location": "/b"}, "no")
@@ -247,6 +249,7 @@ def test_dead_letters_are_replayed(channel, server):
     assert [each["n"] for each in bodies(server)] == [0, 2, 4, 6, 1, 3, 5]
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("batch", [None, 3])
 def test_only_the_failed_request_is_repeated_with_its_key(channel, server, batch):
     draw = random.Random(1)
@@ -274,6 +277,7 @@ def test_no_answer_holds_the_sink_for_ever(channel, server):
     assert [each.json["n"] for each in server.seen[:3]] == [0, 0, 0] and not answers
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("is_counted", [False, True])
 @pytest.mark.parametrize("wait", [None, "900.5", formatdate(2**32, usegmt=True)])
 def test_a_backlog_holds_up_no_move_and_no_close(channel, server, wait, is_counted):
@@ -294,6 +298,7 @@ def test_a_backlog_holds_up_no_move_and_no_close(channel, server, wait, is_count
     assert len({each.key for each in server.seen}) == len(set(expected))
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("closed", ["sink", "its channel"])
 @pytest.mark.parametrize("to_file", [False, True])
 def test_closing_waits_for_the_filters_above(channel, server, tmp_path, closed, to_file):

@@ -48,6 +48,7 @@ def fabric() -> Iterator[ab.Fabric]:
         atlanta.stop()
 
 
+@pytest.mark.slow(ci=True)
 def test_each_move_is_shown_with_its_reason(
     fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -26,7 +26,7 @@ PRINTED = {  # "…" stands for anything
 }
 
 
-@pytest.mark.slow(sample=len(PRINTED))
+@pytest.mark.slow(ci=8)
 @pytest.mark.parametrize("name", PRINTED)
 def test_it_prints_the_same(name):
     command = [sys.executable, EXAMPLES / f"{name}.py"]

@@ -12,6 +12,7 @@ from types import ModuleType
 from typing import Any
 
 import pytest
+from brokers_for_tests import joining
 from websockets.asyncio.client import connect
 
 import activebroker as ab
@@ -147,11 +148,13 @@ def test_embedded(check: Callable[[ModuleType, Any], None]) -> None:
         check(module, module.run(fabric))
 
 
+@pytest.mark.slow(sample=7, ci=True)
 @pytest.mark.ray
 @each_example
 def test_on_ray(check: Callable[[ModuleType, Any], None], ray_fabric: Any) -> None:
     module = load(check.__name__)
-    check(module, module.run(ray_fabric))
+    with joining(ray_fabric) as fabric:  # the session's fabric may know another class `Trade`
+        check(module, module.run(fabric))
 
 
 @pytest.mark.slow
@@ -177,6 +180,7 @@ def test_a_stadium_is_served_by_a_tree() -> None:
     assert module.main(readers=20) == ([[module.Score(n, 0) for n in (1, 2, 3)]] * 80, 2)
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.ray
 def test_a_stadium_on_ray(ray_fabric: Any) -> None:
     module = load("stadium")

@@ -56,7 +56,7 @@ def passes(supplier, events, *contents):
     return tuple(each.content for each in islice(events, len(contents))) == contents
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow(ci=2)
 @pytest.mark.parametrize("replicated", [True, False])
 def test_all_between_sites_takes_the_gateways_connections(sites, replicated):
     hub = sites.broker("hub", replicated=replicated, compression=True)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import log_writer_for_tests as writer
+import pytest
 
 from activebroker.log import Offsets, Reader
 
@@ -62,6 +63,7 @@ class Checked:
         self.found += found
 
 
+@pytest.mark.slow(ci=True)
 def test_writers_that_are_killed(tmp_path, request):
     rounds = request.config.getoption("rounds") or 10
     drawn = random.Random(request.config.getoption("seed"))

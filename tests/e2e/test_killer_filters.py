@@ -66,7 +66,7 @@ class Sum(ab.FIFOFilter):
         super().enqueue(event.replace(self.length))
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow(ci=2)
 @pytest.mark.timeout(180)
 def test_a_filter_that_kills_its_brokers(brokers: Brokers, joined: ab.Fabric) -> None:
     """Three times at one event; the broker with the directory is spared."""

@@ -6,6 +6,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 import activebroker as ab
 from activebroker.fabric import serve
 
@@ -106,6 +108,7 @@ print(len(user_key()))
 """
 
 
+@pytest.mark.slow(ci=True)
 def test_an_embedded_fabric_and_a_client_run(tmp_path):
     key, script = ab.generate_key(), tmp_path / "program.py"
     script.write_text(WINDOWS + PROGRAM)

@@ -59,6 +59,7 @@ def column_of(page, locator):
     return columns[-1].locator("b").inner_text()
 
 
+@pytest.mark.slow(ci=True)
 def test_a_filter_is_moved_and_its_phases_are_shown(browser):
     with embedded() as fabric, opened(browser, fabric.url) as page:
         expect(page.get_by_text("No channels yet")).to_be_visible()
@@ -127,6 +128,7 @@ def test_a_channel_is_tailed_and_a_dropped_event_explained_by_keyboard(browser):
         expect(card(page, "channel orders")).to_be_focused()
 
 
+@pytest.mark.slow(ci=True)
 def test_markup_quotes_and_line_breaks_stay_text(browser):
     text = f"{MARKUP}\nsecond line"
     with embedded([MARKUP]) as fabric, opened(browser, fabric.url) as page:
@@ -162,6 +164,7 @@ def test_markup_quotes_and_line_breaks_stay_text(browser):
         check(".matches", MARKUP)
 
 
+@pytest.mark.slow(ci=True)
 def test_a_member_gets_its_channels_until_its_token_or_the_broker_ends(browser):
     with served() as fabric:
         shop = fabric.channel("orders", Order).supplier()

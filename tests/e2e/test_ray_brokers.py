@@ -29,6 +29,7 @@ def address(fabric: RayFabric, name: str) -> str:
     return str(OnRay(fabric).ask(name, lambda actor: actor.address()))
 
 
+@pytest.mark.slow(ci=True)
 def test_a_broker_that_dies_is_started_again_and_its_filters_go_on(fabric: RayFabric) -> None:
     trades = fabric.channel("trades of dallas", Trade)
     numbered = trades.derive(Numbered, at="dallas", name="numbered")

@@ -40,6 +40,7 @@ assert "ray" not in sys.modules and "pyspark" not in sys.modules
 """
 
 
+@pytest.mark.slow(ci=True)
 def test_a_process_outside_the_cluster_supplies_while_the_filter_moves(
     ray_fabric: RayFabric,
 ) -> None:

@@ -125,6 +125,7 @@ def even(number: int) -> bool:
     return number % 2 == 0
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("at", ["supplier", "consumer"])
 def test_a_restarted_broker_costs_no_event(broker: Broker, at: str) -> None:
     with (
@@ -205,6 +206,7 @@ def test_a_subscription_that_has_switched_comes_back_to_its_new_channel(broker: 
         assert [event.content for event in events] == [2, 4]
 
 
+@pytest.mark.slow(ci=True)
 def test_a_supplier_that_is_back_has_its_tree_again(broker: Broker) -> None:
     with ExitStack() as stack:
         fabric, *others = (stack.enter_context(ab.connect(broker.address, KEY)) for _ in range(4))
@@ -244,6 +246,7 @@ def play_cuts(broker: Broker, *names: str) -> tuple[list[int], int]:
     return seen, feeding.count
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("names", [("source",), ("source", "sink")])
 def test_what_a_supplier_had_under_way_when_it_was_cut_off_comes_once(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, names: tuple[str, ...]
@@ -305,6 +308,7 @@ def test_one_that_is_closed_waits_no_longer_than_it_may_for_who_is_gone(broker: 
             gone.close()
 
 
+@pytest.mark.slow(ci=True)
 def test_what_a_consumer_misses_while_it_is_cut_off_is_told(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -393,6 +397,7 @@ def test_who_cannot_come_back_is_told(broker: Broker) -> None:
         other.close()
 
 
+@pytest.mark.slow(ci=True)
 def test_what_waits_for_a_filter_at_a_supplier_that_leaves_is_filtered_first(
     broker: Broker,
 ) -> None:

@@ -309,6 +309,7 @@ def test_who_has_copies(monkeypatch: pytest.MonkeyPatch) -> None:
             each.stop()
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("how", ["has lost it", "gets no answer"])
 def test_an_entrance_that_does_not_reach_the_directory_is_passed_over(
     monkeypatch: pytest.MonkeyPatch, how: str

@@ -142,7 +142,7 @@ def test_embedded(fabric: ab.Fabric, policy: str) -> None:
     keep_the_contract(lambda n: fabric, policy, consumers=2)
 
 
-@pytest.mark.slow(sample=17)
+@pytest.mark.slow(ci=17)
 @each_policy
 def test_three_brokers(brokers: Brokers, policy: str) -> None:
     among(brokers, policy, consumers=3)

@@ -187,6 +187,7 @@ def test_the_page_is_in_the_wheel(wheel: Path) -> None:
         assert "activebroker/http/page/index.html" in files <= set(packed.namelist())
 
 
+@pytest.mark.slow(ci=True)
 def test_the_licence_is_in_the_wheel(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as packed:
         (name,) = [name for name in packed.namelist() if name.endswith("licenses/LICENSE")]

@@ -15,5 +15,5 @@ def share(count: int) -> int:
 
 def guarding(count: int, parts: int = PARTS) -> int:
     """The same for a long search that guards against lost events or hostile peers: with `--ci` the
-    first of so many `parts`, and otherwise its first twentieth."""
+    first of so many `parts`, and otherwise its first twentieth. Mark its test `longer_in_ci`."""
     return count if whole else math.ceil(count / (parts if ci else 20))

@@ -155,6 +155,7 @@ def test_streams_in_order(ticks: Any) -> None:
     assert numbers(together) == [0, 1, 5]
 
 
+@pytest.mark.slow(ci=True)
 def test_an_output_type_and_the_end_of_streams(ticks: Any) -> None:
     found = table_of(apply(ticks, Count, supplier="name", order_by="number"))
     rows = sorted(found.to_pylist(), key=lambda row: str(row["name"]))
@@ -189,6 +190,7 @@ def test_an_error_fails_the_job_or_is_counted(spark: Any, ticks: Any) -> None:
     assert lost.value == 1
 
 
+@pytest.mark.slow(ci=True)
 def test_nested_columns_and_moments(spark: Any) -> None:
     rows = [
         {"number": n, "at": datetime(2024, 3, 31, 2, n), "where": {"x": n / 2, "tags": ["a"] * n}}

@@ -149,6 +149,7 @@ def test_same_as_plain_python(filter: object) -> None:
     assert told(spark.end_all()) == told(plain.end_all())
 
 
+@pytest.mark.slow(ci=True)
 def test_channel_without_a_type() -> None:
     plain, spark = make_runners(samples.Rows, ANY)
     rng = np.random.default_rng(0)
@@ -159,6 +160,7 @@ def test_channel_without_a_type() -> None:
     assert told(spark.run(items)) == expected
 
 
+@pytest.mark.slow(ci=True)
 def test_events_of_an_earlier_version_of_the_class() -> None:
     """Those that lack a field have its default, also before Spark's own filter."""
     before = make_dataclass("Sample", [(f.name, f.type) for f in fields(Sample)][1:])
@@ -179,6 +181,7 @@ def test_events_of_an_earlier_version_of_the_class() -> None:
         assert told(spark.run(items)) == expected
 
 
+@pytest.mark.slow(ci=True)
 def test_stops_at_the_first_error() -> None:
     plain, spark = make_runners(samples.Strict, EventType.of(Sample))
     items = make_items(0)
@@ -187,7 +190,7 @@ def test_stops_at_the_first_error() -> None:
     assert told(spark.run(items)) == expected
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow(ci=4)
 @pytest.mark.parametrize(
     "filter",
     [(samples.Outlier, 30.0), samples.Pairs, samples.Hooked, samples.PerName],
@@ -222,6 +225,7 @@ def test_parameters_are_reconfigured() -> None:
     assert min(numbers(runners[0].run(make_items(4)))) == 0
 
 
+@pytest.mark.slow(ci=True)
 def test_a_filter_that_cannot_be_made_loses_the_events() -> None:
     _, spark = make_runners(samples.Broken, EventType.of(Sample))
     result = spark.run(make_items(0))

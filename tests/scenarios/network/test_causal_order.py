@@ -131,7 +131,7 @@ def disturbed(seed: int) -> None:
     chat.check(whole, parts)
 
 
-@pytest.mark.slow(sample=20)
+@pytest.mark.slow(ci=20)
 @pytest.mark.parametrize("seed", range(40))
 def test_the_order_outlasts_moves_and_deaths(seed: int) -> None:
     disturbed(seed)

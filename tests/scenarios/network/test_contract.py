@@ -48,11 +48,13 @@ def check(first: int, scenario_of: Callable[[int], Scenario]) -> None:
         assert not outcome.violations, f"seed {seed}: " + "\n".join(outcome.violations)
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("first", blocks(0, 160))
 def test_random_programs(first: int) -> None:
     check(first, undisturbed)
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("first", blocks(1000, 1060))
 def test_random_programs_on_a_network_that_loses_and_repeats(first: int) -> None:
     check(first, lossy)

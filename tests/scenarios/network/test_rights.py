@@ -194,7 +194,7 @@ def push_nothing(monkeypatch):
         monkeypatch.setattr(target, lambda interest, *_: interest)
 
 
-@pytest.mark.slow(sample=60)
+@pytest.mark.slow(ci=60)
 @pytest.mark.parametrize("seed", range(60))
 def test_members_get_the_rows_that_their_rights_allow_and_no_byte_of_others(seed, monkeypatch):
     if seed % 3 == 2:
@@ -250,6 +250,7 @@ def test_an_allowed_slice_has_no_bytes_of_its_neighbours(at):
     assert not scene.leaks
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("how", ["where", "own filter", "other's filter"])
 def test_narrow_subscribers_of_a_member_take_no_short_cut(how, monkeypatch):
     push_nothing(monkeypatch)

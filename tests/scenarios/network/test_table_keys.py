@@ -149,7 +149,7 @@ def play(seed, route):
         scene.check(sink, begins)
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow(ci=13)
 @pytest.mark.parametrize("seed", range(48))
 def test_no_wanted_event_is_dropped(seed, monkeypatch):
     if seed % 3 == 0:

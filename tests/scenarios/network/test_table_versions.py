@@ -123,6 +123,7 @@ class Shop(Scene):
         super().check_nothing_left()
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize("at", ["supplier", "atlanta", "consumer", "groups"])
 def test_events_see_the_rows_from_before_their_first_and_from_before_a_sync(at):
     shop = Shop()
@@ -142,7 +143,7 @@ def test_events_see_the_rows_from_before_their_first_and_from_before_a_sync(at):
 FAULTS = ["reader", "counted", "groups", "both", "moving", "from supplier", "keeper moves"]
 
 
-@pytest.mark.slow(sample=9)
+@pytest.mark.slow(sample=35)
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("seed", range(5))
 def test_a_recovered_reader_finds_the_same_rows_again(fault, seed, monkeypatch):
@@ -171,6 +172,7 @@ def test_a_recovered_reader_finds_the_same_rows_again(fault, seed, monkeypatch):
     shop.finish(sink)
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("way", ["direct", "log", "filter", "closed supplier", "lost keeper"])
 def test_a_reader_waits_for_rows_that_are_on_their_way(way):
     shop = Shop()
@@ -195,6 +197,7 @@ def test_a_reader_waits_for_rows_that_are_on_their_way(way):
     assert found(sink) == [2]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("then", ["supplier", "sync", "nothing"])
 def test_a_table_without_a_supplier_does_not_count_as_empty_at_once(then, caplog):
     shop = Shop()

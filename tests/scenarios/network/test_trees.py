@@ -67,7 +67,7 @@ def test_a_recovered_relay_knows_where_its_stream_began(below: bool, deaths: int
     assert inlet.since["A"][1] <= 2 * below
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow(sample=8)
 @pytest.mark.parametrize("dies", [True, False])
 @pytest.mark.parametrize("is_fed", [True, False])
 @pytest.mark.parametrize(("feeder", "relay"), [("east", "atlanta"), ("atlanta", "dallas")])

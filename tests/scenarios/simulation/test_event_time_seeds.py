@@ -92,7 +92,7 @@ RESEEDED = {
 }
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_in_event_time_is_found(name):
     assert found(reseeded(draw(FIRST + FOUND[name]), RESEEDED.get(name, 0)), PLANTS[name])
@@ -117,7 +117,7 @@ def test_rare_scenarios_with_key_groups_and_overdue_moves_are_clean(seed):
     assert run(draw(FIRST + seed), record=False).violations == ()
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow(sample=4)
 @pytest.mark.parametrize("seed", [16, 76, 80, 181])
 def test_partial_aggregation_is_drawn_and_clean(seed):
     scenario = draw(FIRST + seed)

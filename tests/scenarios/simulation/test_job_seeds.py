@@ -150,18 +150,19 @@ def search(name):
     return next((each.seed for each in jobs if found(each, PLANTS[name])), None)
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FOUND)
 def test_a_job_finds_a_planted_fault(name):
     assert search(name) is not None
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("seed", range(share(30)))
 def test_a_job_is_clean(seed):
     check(draw_job(seed))
 
 
-@pytest.mark.slow(sample=8)
+@pytest.mark.slow(ci=8)
 @pytest.mark.parametrize("each", kept("job_regressions.jsonl"), ids=named)
 def test_a_job_that_once_found_a_fault(each):
     check(each.scenario)
@@ -189,6 +190,7 @@ def test_only_what_has_taken_effect_has_met(place, met):
     assert run(scenario, record=False).met == met
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("do", ["upgrade", "reconfigure"])
 def test_the_fields_that_are_sent_change(do):
     steps = Step(0.0, "publish", choice=5, times=3, over=1.0), Step(0.2, do)

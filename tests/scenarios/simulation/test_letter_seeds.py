@@ -52,7 +52,7 @@ def _(original):
     return lambda self, now, urgent: original(self, now, urgent) if urgent else None
 
 
-@pytest.mark.slow(sample=20)
+@pytest.mark.slow(sample=40)
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
 def test_each_event_comes_or_is_a_dead_letter_once(seed):
     assert run(draw(seed), record=False).violations == ()

@@ -23,7 +23,7 @@ def _(original):
     return lambda self, body: None
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_about_members_is_found(name):
     assert found(draw(FIRST + 0), PLANTS[name])

@@ -175,7 +175,7 @@ def test_every_plant_is_found_within_so_many_seeds() -> None:
     assert max(FOUND.values()) < SEEDS
 
 
-@pytest.mark.slow(sample=29)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name: str) -> None:
     scenario = draw(FOUND[name]) if name in FOUND else {**RELAYS, **KEPT, **LOGS}[name]

@@ -26,6 +26,7 @@ for seed in {ELSEWHERE}:
 """
 
 
+@pytest.mark.slow(ci=True)
 def test_a_seed_gives_the_same_scenario_and_the_same_run() -> None:
     for seed in SEEDS:
         first, second = run(draw(seed)), run(draw(seed))

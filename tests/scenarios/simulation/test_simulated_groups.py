@@ -124,7 +124,7 @@ FOUND = {
 }
 
 
-@pytest.mark.slow(sample=10)
+@pytest.mark.slow(ci=10)
 @pytest.mark.parametrize("seed", range(10))
 def test_a_seed_with_groups_is_clean(seed):
     outcome = run(draw(FIRST + seed), record=False)

@@ -89,6 +89,7 @@ def contents(*args, **options):
     return result.contents
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @formats
 @pytest.mark.parametrize("size", [1, 2])
 @pytest.mark.parametrize(
@@ -310,6 +311,7 @@ def test_grouped_rows_stay_with_their_events(same, caplog):
     assert not caplog.records
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @formats
 def test_json_that_the_function_leaves_alone_does_not_depend_on_its_batch(format):
     values = [1, 1.5, True, None, "a", {"a": 1}, {"b": 2}, [1], [1.5], 2**60 + 1]

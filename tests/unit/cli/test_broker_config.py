@@ -66,6 +66,7 @@ def test_flags_override_it(file):
     assert found["deaths_by_one_event"] == 7
 
 
+@pytest.mark.slow(ci=True)
 def test_it_takes_every_option(file):
     file.write_text("listen = 'x'")
     spelt = {bool: "true", int: "9"}
@@ -83,6 +84,7 @@ def test_it_takes_the_format_of_the_log(file):
     assert options(file, "--log-format", "text")["log_format"] == "text"
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize(
     ("data", "message"),
     [

@@ -69,6 +69,7 @@ def test_a_filter_is_deployed_and_upgraded_with_fields(fabric, file):
     assert answer("upgrade", "orders.Total", target, "--fields", "all")["changed"]
 
 
+@pytest.mark.slow(ci=True)
 def test_channels_have_their_schemas_and_the_parents_that_users_have_named(fabric, file, tmp_path):
     fabric.channel("orders", Order).log(tmp_path, at="dallas")
     fabric.channel("returns", Order, order="causal")
@@ -105,7 +106,7 @@ def test_names_stay_text(fabric, file):
     assert SHOWN in run("close", ODD, "-r")
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow(sample=11, ci=4)
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -145,6 +146,7 @@ def test_ping(fabric, monkeypatch):
         assert f"Nothing answered at {address}" in run("ping", address, "--wait", 0.2, code=2)
 
 
+@pytest.mark.slow(ci=True)
 def test_deploying_again_changes_nothing_and_an_upgrade_keeps_the_state(fabric, file, tmp_path):
     orders = fabric.channel("orders", Order)
     deploy = "deploy", f"{file}:Total", "--from", "orders", "--name", "totals"
@@ -190,6 +192,7 @@ def test_a_filter_that_starts_in_the_past(fabric, file, logged):
         assert cents(events, 2) == [4, 9]
 
 
+@pytest.mark.slow(ci=True)
 def test_groups_are_listed_reset_and_deleted(fabric, logged):
     def read():
         with logged.subscribe(name=ODD, since=0, follow=False, timeout=30) as events:

@@ -22,6 +22,7 @@ FLAT = {"Channel": SYSMON, "EventID": 1, "Image": "notepad"}
 TRAIL = {"Records": [{"eventSource": "s3", "eventName": "CreateBucket"}]}
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize(
     ("record", "options", "matches", "warning"),
     [

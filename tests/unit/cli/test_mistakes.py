@@ -37,6 +37,7 @@ def run(command: str) -> Result:
     return CliRunner().invoke(app, shlex.split(command))
 
 
+@pytest.mark.slow(sample=12, ci=True)
 @pytest.mark.parametrize(
     "command",
     [

@@ -112,6 +112,7 @@ def test_skipped_rules_can_be_allowed():
     assert "Not loaded: " in matches("rules", "--log-type-field", "kind", "--allow-skipped")[1]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_sigma_rules_are_found_after_a_byte_order_mark(encoding, monkeypatch):
     monkeypatch.setattr(loader, "_QUIET", -1)
@@ -123,6 +124,7 @@ def test_sigma_rules_are_found_after_a_byte_order_mark(encoding, monkeypatch):
     assert len(found) == 1 and not said
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("options", [(), FOLDER[3:]])
 def test_panthers_rules_have_metadata_and_deep_get(options):
     tests = {
@@ -141,6 +143,7 @@ def test_panthers_rules_have_metadata_and_deep_get(options):
     assert found[0].get("rules") == (metadata if options else None)  # a released output stays
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("beside", [FILES["long.yml"], "LogTypes: ["])
 def test_metadata_alone_changes_no_match(beside):
     Path("rules/jam.yml").unlink()
@@ -149,6 +152,7 @@ def test_metadata_alone_changes_no_match(beside):
     assert len(matches("rules")[0]) == 2
 
 
+@pytest.mark.slow(ci=True)
 def test_a_predicate_set_is_not_shown_as_true():
     Path("many").mkdir()
     for n in range(65):
@@ -166,6 +170,7 @@ def test_log_types_lead_the_predicate_only_on_request():
     assert ab.load_rules("rules")["long"]({"kind": "Other", "pages": 3})
 
 
+@pytest.mark.slow(ci=True)
 def test_a_deployed_folder_is_upgraded_with_its_state(monkeypatch):
     # As in a process of its own, each command gives the two modules the same numbers.
     monkeypatch.setattr(importer, "_numbers", itertools.cycle((1, 2)))

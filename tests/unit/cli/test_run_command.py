@@ -249,6 +249,7 @@ def test_the_output_is_replaced(run):
     assert Path("out.jsonl").read_text() == ""
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

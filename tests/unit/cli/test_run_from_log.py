@@ -49,6 +49,7 @@ def log(*batches, type=Order, **options):
     return url
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("type", [Order, ab.Json])
 def test_with_and_without_the_class(run, type):
     url = log(orders(1, 4), orders(2, 5), type=type)
@@ -69,6 +70,7 @@ def test_blocks_are_skipped_by_fields_and_not_by_the_suppliers_numbers(run):
     assert run("f.py:Large", "--from", url)[0] == out
 
 
+@pytest.mark.slow(ci=True)
 def test_a_later_run_continues_in_the_same_log_only(run):
     command = "f.py:Total", "--from", log(), "--data", "state"
     assert run(*command)[0] == ""

@@ -12,6 +12,7 @@ from surface_for_tests import RECORDS, commands, describe, resolve
 each_release = pytest.mark.parametrize("release", [path.name for path in sorted(RECORDS.iterdir())])
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @each_release
 @pytest.mark.filterwarnings("ignore:.* is deprecated. use :DeprecationWarning")
 def test_names(release):
@@ -22,6 +23,7 @@ def test_names(release):
     assert found == []
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @each_release
 def test_commands(release):
     now, found = commands(), []

@@ -26,7 +26,7 @@ RUNS = [
 ]
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow(sample=6, ci=2)
 @pytest.mark.parametrize(
     ("stored", "half"),
     [(each, half) for folder, half in RUNS for each in sorted((HERE / folder).iterdir())],

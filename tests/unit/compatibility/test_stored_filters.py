@@ -40,7 +40,7 @@ def test_each_format_is_stored():
     assert {each.stem.split("-")[0] for each in FILES} == {f"format{n + 1}" for n in range(FORMAT)}
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow(sample=20, ci=4)
 @pytest.mark.parametrize("name", FILTERS)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_a_stored_state_continues_with_new_code_unless_it_has_bytecode(path, name):
@@ -54,6 +54,7 @@ def test_a_stored_state_continues_with_new_code_unless_it_has_bytecode(path, nam
     assert refused.value.cause == "other-python"
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("name", FILTERS)
 def test_a_state_has_bytecode_only_if_the_user_has_put_code_there(name):
     stored = stored_now(name)
@@ -62,6 +63,7 @@ def test_a_state_has_bytecode_only_if_the_user_has_put_code_there(name):
     assert bool(stored.blocks) or name != "plain"
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("name", FILTERS)
 def test_no_path_of_our_modules_is_stored(name):
     """What this finds needs a line in `stable_names.INTERNAL`."""

@@ -56,6 +56,7 @@ def test_gaps_during_and_otherwise() -> None:
     assert (found.during, found.otherwise, found.typical) == (3.0, 2.0, 1.0)
 
 
+@pytest.mark.slow(ci=True)
 def test_traffic_counts_without_and_with_the_predicate() -> None:
     with ab.Fabric(brokers=["atlanta"]) as fabric:
         channel = fabric.channel(CHANNEL, Flight)

@@ -60,6 +60,7 @@ def test_a_node_that_is_not_there_is_named(name: str) -> None:
         Placement(node=name).options(NODES)
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize(
     ("placement", "node"),
     [

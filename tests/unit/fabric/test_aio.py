@@ -112,6 +112,7 @@ def test_a_whole_program() -> None:
     run(whole_program, "atlanta", "dallas")
 
 
+@pytest.mark.slow(ci=True)
 def test_so_it_runs_with_brokers_in_processes_of_their_own(brokers: Brokers) -> None:
     async def main() -> None:
         fabric = await aio.connect(brokers.address, brokers.key)
@@ -163,6 +164,7 @@ def test_what_is_not_there_is_said() -> None:
 # --- threads ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(ci=True)
 def test_waiting_takes_no_thread_and_the_loop_is_woken_once_for_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -43,6 +43,7 @@ def publish(channel, cards):
     channel.close()
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("filter", [Aligned, Reminding])
 @pytest.mark.parametrize("cards", [1, 30, 31])
 def test_each_key_and_each_supplier_keep_their_order(fabric, filter, cards):

@@ -313,7 +313,7 @@ WAYS = [
 each_way = pytest.mark.parametrize("way", WAYS, ids=lambda way: way.__name__)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=9, ci=3)
 @each_way
 def test_a_lone_surrogate_ends_no_node(way):
     check(way, CUT)

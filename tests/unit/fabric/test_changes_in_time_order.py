@@ -26,6 +26,7 @@ class Above(ab.KeyedFilter):
             super().enqueue(event)
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("at", ["atlanta", ["atlanta", "dallas"]])
 def test_another_predicate_for_waiting_events_is_reported(fabric, caplog, at):
     readings = fabric.channel("readings", Reading)

@@ -124,6 +124,7 @@ def test_on_idle_runs_when_nothing_comes(channel: ab.Channel, at: str) -> None:
             assert next(iter(events)).content.price == price
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(
     "places",
     [

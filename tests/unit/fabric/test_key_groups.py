@@ -98,7 +98,7 @@ def places(fabric, channel):
     return {each["name"]: each["at"] for each in status if each["name"] in groups}
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=4, ci=3)
 @pytest.mark.parametrize("filter", [Counts, Sessions, Forgets, Twice])
 def test_output_and_failures_are_those_of_one_broker(fabric, filter):
     root = fabric.channel("clicks", Click)
@@ -452,6 +452,7 @@ class Visit:
     share: float
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("fields", ["user", "page", "share", ("page",), ("user", "share")])
 def test_a_key_has_one_group_whether_it_is_read_from_columns_or_objects(fabric, fields):
     class Visits(ab.KeyedFilter):

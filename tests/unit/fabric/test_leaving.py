@@ -181,6 +181,7 @@ def held_up(tmp_path: Path) -> Iterator[Path]:
     file.unlink()
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("ends", ["close", "with", "with supplier", KeyboardInterrupt, SystemExit])
 def test_what_is_closed_amid_an_overdue_move_ends_in_time(
     ends: str | type[BaseException], held_up: Path, hasty: float

@@ -212,6 +212,7 @@ def test_a_name_is_used_again_while_the_closed_filter_still_reads(orders):
     assert taken(old) == [n * (n + 1) for n in range(200)]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(
     ("since", "past", "at"),
     [(0, [1, 3, 10, 12], "disk"), ({"limits": 1}, [12], "other"), (None, [], "consumer")],

@@ -67,6 +67,7 @@ def publish(supplier, more=()):
     supplier.flush(acknowledged=True)
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("way", ["direct", "relay", "filter"])
 @pytest.mark.parametrize("is_aligned", [False, True])
 def test_rules_reach_the_supplier(fabric, way, is_aligned):
@@ -85,6 +86,7 @@ def test_rules_reach_the_supplier(fabric, way, is_aligned):
     assert not alerts.errors
 
 
+@pytest.mark.slow(ci=True)
 def test_subscriptions_pass_a_filter_which_still_gets_what_makes_it_raise(fabric):
     logins = fabric.channel("logins", Login)
     parent = logins.derive(lambda e: 1 / (e.n - 3) < 5, at="dallas")

@@ -213,6 +213,7 @@ def test_what_cannot_be_reconfigured_is_told(channel: ab.Channel) -> None:
         channel.reconfigure(rest=1)
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("filter", [Every, CountEvery])
 @pytest.mark.parametrize("at", ["atlanta", "consumer"])
 def test_a_filter_behind_a_relay_is_reconfigured(

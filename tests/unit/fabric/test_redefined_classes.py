@@ -105,7 +105,7 @@ FILTERS = ["Typed", "Counted", "Based", "annotated"]
 AGAIN = pytest.mark.parametrize("again", [["quote"], ["base", "quote"], ["side", "base", "quote"]])
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow(sample=6, ci=5)
 @AGAIN
 def test_a_filter_gets_what_its_own_code_means(
     again: list[str], notebook: Notebook, fabric: ab.Fabric

@@ -117,6 +117,7 @@ def test_a_damaged_delta_gives_no_other_code():
             assert delta.patched(outline, replace(whole, data=damaged), old) in (None, new)
 
 
+@pytest.mark.slow(ci=True)
 def test_a_program_with_a_spool_upgrades(tmp_path):
     with (
         shell("atlanta") as hub,

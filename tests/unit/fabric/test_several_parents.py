@@ -154,6 +154,7 @@ def test_with_asyncio() -> None:
     assert asyncio.run(main()) == ["other/S"]
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize(
     ("mistake", "error", "text"),
     [

@@ -33,6 +33,7 @@ def through(fabric: ab.Fabric, filter: object, *amounts: int) -> tuple[ab.Channe
         return derived, [event.content for event in events]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("mode", MODES)
 def test_each_update_counts_once_wherever_the_filter_is(fabric: ab.Fabric, mode: Any) -> None:
     class Total(ab.FIFOFilter):

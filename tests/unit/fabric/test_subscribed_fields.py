@@ -207,7 +207,7 @@ def is_dear(order):
     return int(hex(order["cents"] if isinstance(order, dict) else order.cents), 16) > 40
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=8, ci=3)
 @PLACES
 @pytest.mark.parametrize("where", ["cents > 40", is_dear])
 def test_a_waiting_event_without_the_fields_of_a_new_where_keeps_the_old(orders, place, where):

@@ -121,6 +121,7 @@ def test_a_silent_table_holds_no_window_below_its_reader(fabric):
     assert cents(events) == [9]
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @places
 def test_closing_a_fabric_delivers_what_waits_for_a_table(at, tmp_path):
     path = tmp_path / "out.jsonl"

@@ -59,6 +59,7 @@ def wait_for_warning(caplog):
         time.sleep(0.005)
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("at", [None, "supplier", "a"])
 def test_a_channel_closes_before_its_events_are_read(blobs, at):
     mine = blobs if at is None else blobs.derive(lambda blob: blob.text != "", at=at)

@@ -291,6 +291,7 @@ def test_on_start_makes_new_attributes_and_what_cannot_be_copied(fabric):
     assert rig.came() == [Total(1, 11), Total(2, 11)]
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("at", PLACES)
 def test_a_filter_in_step_becomes_one_that_counts_with_all_below_it(fabric, at, tmp_path):
     rig = Rig(fabric, Above, at)

@@ -21,7 +21,7 @@ class Parcel:
 PARCELS = [Parcel(n, None if n % 7 == 0 else n / 2, [f"l{n % 3}", "x"][: n % 3]) for n in range(40)]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=15, ci=3)
 @pytest.mark.parametrize("step", [1, 40])  # as objects, and as columns
 @pytest.mark.parametrize("derived", [False, True])
 @pytest.mark.parametrize(

@@ -108,6 +108,7 @@ def packed(filter):
 WITH_CLIENT = [Asks, Asks(), Asks().__call__, ab.Map(Asks), ab.Map(Asks()), Counts]
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("filter", [wait, partial(wait), ab.Map(wait), *WITH_CLIENT])
 @pytest.mark.filterwarnings("ignore:.* returns a new content")  # a map serves as a condition
 def test_every_form_keeps_the_order_and_has_a_predicate(filter):
@@ -177,6 +178,7 @@ async def exits_in_a_task():
     await asyncio.create_task(exits())
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("on_error", ["skip", "stop"])
 @pytest.mark.parametrize(
     "harm",

@@ -173,6 +173,7 @@ class Nine(Numbered):
             super().enqueue(event)
 
 
+@pytest.mark.slow(sample=3, ci=True)
 def test_a_lock_of_on_start_moves_with_a_filter(anywhere: ab.Fabric) -> None:
     channel = anywhere.channel("trades", Trade)
     supplier = channel.supplier("A")

@@ -6,6 +6,7 @@ from __future__ import annotations
 from itertools import accumulate
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from keyed_for_tests import Asked, Model, Teller, Told, batch, keyed, told
@@ -57,6 +58,7 @@ def test_a_stream_comes_to_what_the_model_comes_to(streams: dict[str, Any], chan
     assert lost == sum(model.lost for model in models.values())
 
 
+@pytest.mark.slow(ci=True)
 @given(STEPS, st.integers(1, 7))
 def test_a_stream_may_be_divided_by_key(steps: list[Any], size: int) -> None:
     events = stream(steps)

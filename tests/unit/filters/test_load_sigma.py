@@ -83,6 +83,7 @@ def test_files_as_people_save_them(tmp_path):
     assert list(ab.load_sigma(tmp_path / "bom.yml") | {"ours": len}) == ["bom", "ours"]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(
     ("broken", "reason"),
     [

@@ -106,6 +106,7 @@ def test_the_output_type(filter, output):
     assert FilterSpec.of(filter).output_type(type_of(Order)).cls is output
 
 
+@pytest.mark.slow(sample=7, ci=True)
 @pytest.mark.parametrize(
     ("filter", "predicate"),
     [
@@ -237,7 +238,7 @@ def test_a_function_may_change_its_input(fabric, count):
     assert found == [[Order(2)] * count] * 2 + [[Order(1, None, [Item(1)])] * count]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=6, ci=3)
 @pytest.mark.parametrize(
     ("at", "to"), [("supplier", "a"), ("a", "consumer"), (["a", "b"], ["b"])], ids=str
 )

@@ -102,6 +102,7 @@ def results(orders, derived):
         return [repr(each.content) for each in events]
 
 
+@pytest.mark.slow(sample=7, ci=True)
 @pytest.mark.parametrize(
     ("filter", "fields", "expected"),
     [

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 TYPED = """
 import activebroker as ab
 from dataclasses import dataclass
@@ -44,6 +46,7 @@ with ab.Fabric(brokers=["atlanta"]) as fabric:
 """
 
 
+@pytest.mark.slow(ci=True)
 def test_its_globals_are_those_of_the_moment_it_was_derived() -> None:
     done = subprocess.run(
         [sys.executable, "-c", TYPED], capture_output=True, text=True, timeout=60, check=False

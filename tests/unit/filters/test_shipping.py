@@ -48,6 +48,7 @@ def rules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         sys.modules.pop(name)
 
 
+@pytest.mark.slow(ci=True)
 def test_a_class_and_its_helpers_reach_a_process_that_has_neither(
     rules: Any, tmp_path: Path
 ) -> None:
@@ -171,6 +172,7 @@ def check():
 """
 
 
+@pytest.mark.slow(ci=True)
 def test_decorated_helpers_reach_a_process_that_has_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -266,6 +268,7 @@ assert dataclasses.is_dataclass(loads(data))
 """
 
 
+@pytest.mark.slow(ci=True)
 def test_a_class_that_another_filter_is_loading_is_complete():
     @dataclass
     class Order:

@@ -64,6 +64,7 @@ def read(fabric, type, path, **asked):
     return [e.content if type is ab.Json else asdict(e.content) for e in events], bad
 
 
+@pytest.mark.slow(sample=7, ci=True)
 @FORMATS
 @pytest.mark.parametrize("type", [Order, ab.Json])
 @pytest.mark.parametrize("size", [3, 40])

@@ -81,6 +81,7 @@ def test_a_sink_moves_while_events_flow(fabric):
     assert sink.status()["at"] == "dallas"
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @PLACES
 @pytest.mark.parametrize(
     "filter", [Totals, lambda order: order.cents % 2 == 0], ids=["counted", "in step"]

@@ -252,6 +252,7 @@ def test_a_class_that_was_defined_anew_is_the_same_type(tmp_path):
     ]
 
 
+@pytest.mark.slow(ci=True)
 def test_a_second_writer_is_told_which_process_has_the_log(tmp_path):
     with Log.open(tmp_path, TICK):
         with pytest.raises(LogInUse, match=f"in process {os.getpid()}"):

@@ -63,6 +63,7 @@ def selected(reader, where):
     return found
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("seed", range(3))
 def test_it_answers_like_a_local_log(store, tmp_path, monkeypatch, seed):
     monkeypatch.setattr(blocks, "BLOCK_RECORDS", 3)
@@ -127,6 +128,7 @@ def test_an_idle_log_and_recent_events_take_no_request(store):
     assert not store.requests
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("segment_bytes", [1, 1 << 20])
 def test_opening_reads_little(store, segment_bytes):
     commit_each(opened(store, segment_bytes=segment_bytes, sizes=SMALL), RECORDS)
@@ -134,6 +136,7 @@ def test_opening_reads_little(store, segment_bytes):
     assert store.requests.total() <= 20
 
 
+@pytest.mark.slow(ci=True)
 def test_a_selective_read_and_a_search_fetch_little(store):
     records = [ticks("A", 10_000 * n, 10_000) for n in range(40)]
     with opened(store) as log:

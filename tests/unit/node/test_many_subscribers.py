@@ -19,6 +19,7 @@ def wants(text: str, **more: Any) -> Interest:
     return Interest(Predicate.parse(text).to_json(), **more)
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("rows", [1, 40])
 def test_the_work_does_not_grow_with_those_who_want_nothing(rows: int) -> None:
     def work(count: int) -> int:

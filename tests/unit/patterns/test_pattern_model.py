@@ -33,6 +33,7 @@ def other_stream(rng, case):
     return type(case)(case.steps, case.within, case.skip, tuple(events))
 
 
+@pytest.mark.slow(sample=40, ci=20)
 @pytest.mark.parametrize("part", range(40))
 def test_matches_and_timeouts_are_those_that_brute_force_finds(request, part):
     for rng, first in cases(request, part):

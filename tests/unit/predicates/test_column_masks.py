@@ -111,6 +111,7 @@ def batches(draw: st.DrawFn) -> pa.RecordBatch:
     return batch.slice(draw(st.integers(0, size - 1)))
 
 
+@pytest.mark.slow(ci=True)
 @settings(max_examples=share(300))
 @given(trees(FIELDS) | conditions(FIELDS) | conditions_on_calls(FIELDS), batches())
 def test_mask_agrees_with_python_or_sends_the_row_there(predicate, batch):
@@ -141,7 +142,7 @@ FAITHFUL = {
 }
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow(sample=15, ci=5)
 @pytest.mark.parametrize("name", FAITHFUL)
 @pytest.mark.parametrize("nullable", [False, True])
 def test_comparisons_with_constants_are_exact(name, nullable):
@@ -271,7 +272,7 @@ OPERANDS = {
 }
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=8, ci=3)
 @pytest.mark.parametrize("function", ["+", "-", "*", "/", "//", "%", "min", "max"])
 def test_arithmetic_is_exact(function):
     a, b = Field(("a",)), Field(("b",))

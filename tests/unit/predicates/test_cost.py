@@ -128,7 +128,7 @@ HOSTILE = (
 )
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow(sample=52, ci=13)
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("function", FUNCTIONS)
 def test_no_function_takes_long_whatever_it_is_given(function: str) -> None:

@@ -90,6 +90,7 @@ RULES = {
 }
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("code", RULES)
 def test_a_rule(code: str) -> None:
     assert shown(agreed(rule_of(code))) == RULES[code]

@@ -113,6 +113,7 @@ RULES = {
 }
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize("code", RULES)
 def test_a_rule_on_a_list(code: str) -> None:
     assert shown(agreed(rule_of(code))) == RULES[code]

@@ -161,6 +161,7 @@ class Looked(FIFOFilter):
         super().enqueue(event)
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize(
     ("filter", "as_it_is", "reads"),
     [
@@ -245,7 +246,7 @@ def wrong_about(body: str) -> list[str]:
     return list(violations(PROGRAM + indent(body, " " * 8), [{"a": 0}, {"a": 1}]))
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow(sample=8, ci=5)
 @pytest.mark.parametrize("outer", BLOCKS)
 def test_a_second_forward_is_seen_however_blocks_are_nested(outer):
     for inner, body, after in itertools.product(BLOCKS, INNERMOST, ("", FORWARD)):

@@ -62,6 +62,7 @@ SAVED = {
 }
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("how", SAVED)
 def test_the_clean_result(how):
     found = read(SAVED[how], Order)
@@ -78,6 +79,7 @@ def column(annotation, *cells, delimiter=";", **options):
     return values, [reason for *_, reason in found.bad]
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize(
     ("annotation", "cells", "options", "values"),
     [

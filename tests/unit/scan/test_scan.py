@@ -237,6 +237,7 @@ def test_rules_of_ones_own_find_and_weaken(tree: Path) -> None:
     assert found["rule"].reasons[0].message == "outcomes are late"
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(
     ("text", "message"),
     [

@@ -77,6 +77,7 @@ def publish(channel: ab.Channel, *contents: object) -> None:
         supplier.flush(acknowledged=True)
 
 
+@pytest.mark.slow(ci=True)
 def test_a_field_of_every_kind_goes_to_spark_and_back(scene: Scene) -> None:
     from activebroker.spark_datasource.writers import Rows
 
@@ -102,6 +103,7 @@ def test_rows_have_the_fields_of_the_channel_and_their_header(scene: Scene) -> N
     assert columns == {"n": [7, 8], "_supplier": ["A", "A"], "_seq": [0, 1]}
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize(
     ("filter", "expected"), [("n IS NOT NULL AND n > 1", [2]), ("n > 1", [None, 2])]
 )
@@ -112,6 +114,7 @@ def test_a_row_on_which_the_predicate_raises_comes(
     assert scene.read(path="trades", filter=filter)["n"].to_pylist() == expected
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize(
     ("options", "available_now", "expected"),
     [
@@ -183,6 +186,7 @@ def test_the_first_micro_batch_since_latest_has_the_same_rows_again(scene: Scene
     assert first_batch(stream_reader(scene, since="latest"), end) == [1, 2]
 
 
+@pytest.mark.slow(ci=True)
 def test_the_first_micro_batch_fails_if_its_start_has_been_dropped(scene: Scene) -> None:
     trades = scene.logged("trades", segment_bytes=4096, keep_bytes=4096)
     trades.publish_once(pa.table({"n": range(10)}), supplier="A", number=0)
@@ -195,6 +199,7 @@ def test_the_first_micro_batch_fails_if_its_start_has_been_dropped(scene: Scene)
         first_batch(stream_reader(scene), end)
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize(
     "stored", ['{"position": 2}', '{"version": 1, "origin": 0, "position": 2}']
 )

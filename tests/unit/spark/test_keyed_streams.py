@@ -10,6 +10,7 @@ from typing import Any
 
 import pandas as pd
 import pyarrow as pa
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from keyed_for_tests import Asked, Model, Teller, Told
@@ -100,6 +101,7 @@ def bucket(supplier: str | None, key: str | None) -> int:
     return (SUPPLIERS.index(supplier) * 7 + KEYS.index(key)) % BUCKETS
 
 
+@pytest.mark.slow(ci=True)
 @settings(max_examples=share(40))
 @given(st.lists(ASKED, max_size=40), st.integers(1, 15), st.randoms(use_true_random=False))
 def test_micro_batches(steps: list[Any], size: int, chance: random.Random) -> None:

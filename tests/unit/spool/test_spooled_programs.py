@@ -175,6 +175,7 @@ def test_a_running_program_outlives_its_hub(hub):
     assert hub.logged() == [*range(1000)]
 
 
+@pytest.mark.slow(ci=True)
 def test_a_full_spool_makes_publish_wait(hub):
     hub.run([0])  # the spool learns that the channel has a log, and will wait for it
     hub.stop()
@@ -223,6 +224,7 @@ def test_a_clock_that_jumps_deletes_no_backlog(hub, monkeypatch, years):
     assert hub.logged() == [*range(501)]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("part", [0.0, 0.5, 1.0])
 def test_a_full_disk_loses_and_repeats_nothing(hub, monkeypatch, part):
     def write(descriptor, buffers):
@@ -251,6 +253,7 @@ def test_a_torn_tail_is_cut_off(hub):
     assert hub.logged() == [0, 1]
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("as_image", [False, True])
 def test_new_events_of_a_restored_spool_are_not_taken_for_repeats(hub, as_image):
     hub.run([0])

@@ -59,7 +59,7 @@ def test_kept_batches_share_their_state_until_one_ends_the_stream(fabric, tmp_pa
     assert logged(fabric) == [1, 3, 4, 6, 10, -10, 1, -1]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow(sample=4, ci=3)
 @pytest.mark.parametrize("at", ["atlanta", "supplier"])
 @pytest.mark.parametrize("own_log", [True, False])
 def test_a_batch_that_all_have_is_dropped_when_it_comes_again(tmp_path, own_log, at):

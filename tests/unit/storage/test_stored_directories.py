@@ -16,6 +16,7 @@ import activebroker as ab
 from activebroker.storage.database import FORMAT
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("version", range(1, FORMAT + 1))
 @pytest.mark.parametrize("deploys", [False, True])
 def test_a_fabric_resumes_from_it(version, deploys, tmp_path, monkeypatch):

@@ -87,6 +87,7 @@ def readers(table):
     }
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize("kind", readers(None))
 def test_each_kind_of_filter_looks_up_as_of_its_event(kind):
     rows = [{"card": "a", "at": 7, "closed": True}, {"card": "a", "at": 5}]

@@ -51,6 +51,7 @@ class Kept:
         return self.lookups.during(lambda: self.table.get(key, at=at))
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("time", [None, "at"])
 @pytest.mark.parametrize("seed", range(3))
 def test_each_version_stays_the_same_through_compactions_and_recoveries(seed, time, monkeypatch):

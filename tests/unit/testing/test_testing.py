@@ -160,6 +160,7 @@ def lost(failures):
     return sorted((each.filter, each.supplier, each.seq, each.error) for each in failures)
 
 
+@pytest.mark.slow(sample=6, ci=True)
 @pytest.mark.parametrize("case", CASES)
 def test_the_result_is_that_of_a_fabric(fabric, case):
     filter, steps = CASES[case]
@@ -186,6 +187,7 @@ def test_the_result_is_that_of_a_fabric(fabric, case):
     assert bool(result.errors) == (case in ("function", "errors", "stop", "keyed"))
 
 
+@pytest.mark.slow(sample=6, ci=True)
 @pytest.mark.parametrize("case", CASES)
 def test_a_sound_filter_survives_snapshots(case):
     assert check_snapshots(*CASES[case]) == run_filter(*CASES[case])

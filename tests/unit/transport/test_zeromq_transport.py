@@ -160,6 +160,7 @@ def answering(sockets: Path) -> Iterator[tuple[int, str]]:
     path.unlink()
 
 
+@pytest.mark.slow(ci=True)
 @ON_ONE_MACHINE
 def test_a_peer_that_was_killed_has_ended(make, answering):
     a, (pid, address) = make("a"), answering
@@ -180,6 +181,7 @@ def test_a_peer_that_was_killed_has_ended(make, answering):
     assert list(a.ended()) == [], "it is told once"
 
 
+@pytest.mark.slow(ci=True)
 @ON_ONE_MACHINE
 def test_a_peer_that_stands_still_has_not_ended(make, answering):
     a, (pid, address) = make("a"), answering

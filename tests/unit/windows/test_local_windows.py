@@ -68,7 +68,7 @@ def bounds(readings, size, offset):
     return found
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow(ci=4)
 @pytest.mark.parametrize(("zone", "change"), CHANGES)
 @settings(max_examples=12, deadline=None)
 @given(
@@ -89,6 +89,7 @@ def test_windows_follow_the_clock(zone, change, size, offset, more):
     ]
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize(("midnight", "hours"), [("2024-03-29T23", 23), ("2024-10-25T22", 25)])
 @pytest.mark.parametrize(
     ("make", "type_", "options"),

@@ -41,6 +41,7 @@ def keyed(unit, is_shared=False, **attributes):
     return Visits
 
 
+@pytest.mark.slow(sample=7, ci=True)
 @pytest.mark.parametrize("type", [Tick, ab.Json])
 @pytest.mark.parametrize("unit", UNITS)
 @pytest.mark.parametrize(
@@ -92,6 +93,7 @@ def test_keyed_filters(unit, is_shared, type):
     assert (found.contents, [each.seq for each in found.errors]) == ([1, 2, 3, 1], [3])
 
 
+@pytest.mark.slow(sample=9, ci=True)
 @pytest.mark.parametrize("count", [1, 100])
 @pytest.mark.parametrize("type", [Tick, ab.Json])
 @pytest.mark.parametrize(
@@ -180,6 +182,7 @@ def test_dates_and_uptimes_are_not_reported(caplog, kind, unit):
     assert unit_warnings(caplog) == []
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("kind", ["window", "keyed"])
 def test_a_wrong_unit_is_reported_once_for_all_key_groups(caplog, kind):
     filter = filters_in("ms")[kind]

@@ -1,6 +1,7 @@
 """What a confined process can do, to files, listeners and processes that the test has made."""
 
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -72,7 +73,9 @@ HARMLESS = [
 
 @pytest.fixture
 def denied(tmp_path_factory, request):
-    if (why := confinement.unavailable()) and not request.config.getoption("ci"):
+    if (why := confinement.unavailable()) and not (
+        request.config.getoption("ci") or os.environ.get("CI")
+    ):
         pytest.skip(why)
     folder, models, out = (tmp_path_factory.mktemp(each).resolve() for each in "fmo")
     (folder / "key").write_text("secret")
@@ -105,11 +108,13 @@ def test_a_free_process_can_do_all_this(denied):
     assert denied(None, SECRETS + READS + WRITES + CONNECTS) == []
 
 
+@pytest.mark.slow(ci=True)
 def test_without_a_grant_it_only_computes(denied):
     forbidden = SECRETS + READS + WRITES + CONNECTS
     assert denied(lambda _: {}, forbidden + HARMLESS) == forbidden
 
 
+@pytest.mark.slow(ci=True)
 def test_a_grant_allows_no_more_than_it_names(denied):
     def needs(names):
         return {"read": [names["models"]], "write": [names["out"]], "network": True}
@@ -123,6 +128,7 @@ def test_one_file_can_be_granted(denied):
     assert denied(lambda names: {"read": [names["models"] / "model"]}, READS) == READS[1:]
 
 
+@pytest.mark.slow(ci=True)
 def test_no_process_is_half_confined(denied):
     start = "threading.Thread(target=threading.Event().wait, daemon=True).start()"
     with pytest.raises(AssertionError, match="other threads would stay free"):

@@ -187,6 +187,7 @@ class Large(ab.FIFOFilter):
         self.forward(Tick(sum(n for n, _ in self.seen.values())))
 
 
+@pytest.mark.slow(sample=7, ci=True)
 @pytest.mark.parametrize("filter", [Sum, Keyed, Timed, SharedSum, Large])
 @pytest.mark.parametrize("author", ["", pytest.param("alice", marks=confined)])
 def test_only_the_deadly_events_are_lost(bench, filter, author):
@@ -260,6 +261,7 @@ class Untyped(ab.FIFOFilter):
         self.forward(Tick(event.content.n + len(os.sep)))
 
 
+@pytest.mark.slow(ci=True)
 def test_an_event_that_kills_when_it_is_decoded(bench):
     stage = bench.load(Untyped, ANY)
     assert stage.run(1, Exits(), 2) == [2, 3] and stage.lost == [(1, "FilterCrashed")]
@@ -477,6 +479,7 @@ def tell_to_copy(folder, pid):
     assert (folder / "copy").read_text() == "all of it"
 
 
+@pytest.mark.slow(sample=5, ci=True)
 @pytest.mark.parametrize("how", ["thread", "daemon", "executor", "process", "atexit"])
 def test_work_that_a_filter_has_handed_over_is_finished_after_its_end(bench, tmp_path, how):
     os.mkfifo(tmp_path / "pipe")
@@ -523,6 +526,7 @@ def test_no_process_for_exact_filters_own_ones_and_threads():
         bench.workers.close()
 
 
+@pytest.mark.slow(ci=True)
 def test_a_template_that_is_killed_is_replaced(bench):
     stage = bench.load(Sum)
     stage.run(1)
@@ -696,6 +700,7 @@ async def awaits(tick):
     return True
 
 
+@pytest.mark.slow(sample=2, ci=True)
 @pytest.mark.parametrize("author", ["", pytest.param("alice", marks=confined)])
 def test_of_concurrent_calls_only_the_deadly_one_is_lost(bench, author):
     stage = bench.load(awaits, author=author)
