@@ -1,5 +1,6 @@
 """Change events in the forms that Debezium documents."""
 
+import base64
 import json
 import subprocess
 import sys
@@ -119,6 +120,17 @@ def test_a_declared_field_chooses_the_form(kind, given, annotation, expected):
     decoded = Transcoded([msgspec.json.encode(row)], None, [b""]).decode(type, TRUE)
     assert not decoded.bad
     assert type.codec.decode(decoded.columns, 1)[0].x == expected
+
+
+@pytest.mark.parametrize(
+    ("items", "item"),
+    [({"type": "double"}, float), (DECIMAL, lambda n: base64.b64encode(bytes([n])).decode())],
+)
+def test_the_placeholder_in_an_array_of_fractions(items, item):
+    kind, after = {"type": "array", "items": items}, {"x": list(map(item, TOAST.encode()))}
+    with pytest.raises(Undecodable, match="REPLICA IDENTITY"):
+        row_of(change("u", after, x=kind))
+    assert row_of(change("u", after, {"x": [item(0)] * 28}, x=kind)) == {"x": [0] * 28}
 
 
 def test_a_field_tells_the_operation():

@@ -31,6 +31,7 @@ UNAVAILABLE = (  # as a string, as bytes, in an array, in an hstore
     *_TOASTS,
     *([form] for form in _TOASTS),
     list(_TOAST.encode()),
+    [msgspec.Raw(b"%d.0" % byte) for byte in _TOAST.encode()],  # floats in JSON
     _TOAST.encode().hex(),
     ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],  # in a uuid[]: the UUID of that name
     {_TOAST: _TOAST},
@@ -111,11 +112,7 @@ def _converter(schema: Any, names: Mapping[str, Any] | None) -> Convert | None:
     if entry := _converter(schema.get("values"), names):
         return lambda row: converted(dict.fromkeys(row, entry), row)
     if item := _converter(schema.get("items"), names):
-        return lambda values: (
-            values
-            if values in UNAVAILABLE
-            else [None if value is None else item(value) for value in values]
-        )
+        return partial(_array, item)
     if names is not None and schema["type"] in ("float", "double"):
         return number
     parts = (
@@ -124,6 +121,18 @@ def _converter(schema: Any, names: Mapping[str, Any] | None) -> Convert | None:
     )
     columns = {column: convert for column, part in parts if (convert := _converter(part, names))}
     return partial(converted, columns) if columns else None
+
+
+def _array(item: Convert, values: list[Any]) -> list[Any]:
+    if values in UNAVAILABLE:
+        return values
+    items = [None if value is None else item(value) for value in values]
+    # In an array of decimals, the bytes of the placeholder are the unscaled values.
+    is_placeholder = len(items) == len(_TOAST) and all(
+        type(text) is Numeric and text.replace(".", "").lstrip("0") == str(byte)
+        for text, byte in zip(items, _TOAST.encode(), strict=True)
+    )
+    return [_TOAST] if is_placeholder else items
 
 
 def converted(columns: Mapping[str, Convert], row: dict[str, Any]) -> dict[str, Any]:
