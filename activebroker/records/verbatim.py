@@ -8,7 +8,9 @@ is written as long as its field still has that value.
 from __future__ import annotations
 
 import json
+import math
 import re
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -34,6 +36,19 @@ def with_digits(text: bytes | str) -> Any:
         return _with_digits(text)
     except ValueError:  # NaN
         return json.loads(text if isinstance(text, str) else text.decode(), parse_float=msgspec.Raw)
+
+
+def exact_float(text: str) -> float:
+    """The float that prints as this number. Raises ValueError if there is none."""
+    near = float(text)
+    if (len(text) <= SHORT and 1e-300 < abs(near) < math.inf) or repr(near) == text:
+        return near
+    number = Decimal(text)
+    # Other languages print a float with more digits than Python does.
+    printed = f"{near:.{len(number.as_tuple().digits) - 1}e}"
+    if number not in (Decimal(repr(near)), Decimal(printed)):
+        raise ValueError(f"a double cannot hold {text[:100]} exactly")
+    return near
 
 
 def digits_of(cell: str, value: Any, mark: str) -> Any:

@@ -88,6 +88,25 @@ def test_typed_values(type, value, expected):
     assert stored(type, Columns.fit, pa.record_batch({"v": [value]})) == expected
 
 
+@pytest.mark.parametrize("rounds", [True, False])
+@pytest.mark.parametrize(
+    ("type", "wrap", "cls"),
+    [
+        (STAMP, str, ab.Json),
+        (STAMP, str, make_dataclass("Event", [("v", str)])),
+        (pa.list_(pa.struct({"a": STAMP})), lambda at: [{"a": at}, None], ab.Json),
+        (pa.map_(pa.string(), STAMP), lambda at: {"a": at}, ab.Json),
+    ],
+)
+def test_nanoseconds_are_reported_or_refused(type, wrap, cls, rounds, tmp_path, caplog):
+    DeltaTable.create(tmp_path, pa.schema({"v": type}))
+    appending, make = Appending(tmp_path, cls=cls, round=rounds), dict if cls is ab.Json else cls
+    for nanos in (0, 1, 789):
+        refused = appending.write(make(v=wrap(f"2026-01-05T10:00:00.123456{nanos:03}Z")))
+        assert len(refused) == (nanos and not rounds)
+        assert caplog.text.count("round=false") == (nanos and rounds)
+
+
 def generated(path, expression, nullable=True):
     day = pa.field("day", pa.date32(), nullable, {"delta.generationExpression": expression})
     schema = pa.schema([("n", pa.int64()), ("at", pa.string()), day])

@@ -66,6 +66,10 @@ def test_a_value_is_stored_unchanged_or_refused(pg, key):
         ("real", 0.1, exact, "0.1"),
         ("real", 2**24 + 1, exact, None),
         ("timestamp(0)", "2024-05-01T12:00:00.5", exact, None),
+        ("timestamp", 1700000000123456000, exact, "2023-11-14 22:13:20.123456"),
+        ("timestamp", 1700000000.123456, exact, "2023-11-14 22:13:20.123456"),
+        ("timestamp", 1700000000123456789, exact, None),
+        ("timestamptz[]", [900000000123456700], exact, None),
     ]:
         pg.sql(f"DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, v {sql})")
         content = value if hasattr(value, "id") else {"id": 1, "v": value}

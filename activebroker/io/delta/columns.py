@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain
@@ -13,11 +14,12 @@ from deltalake import DeltaTable
 from pyarrow import types
 
 from activebroker.io.delta.rules import Rules, is_generated
-from activebroker.io.delta.values import converted, json_column
+from activebroker.io.delta.values import converted, json_column, truncates
 from activebroker.io.files.parquet_encoder import MOST_COLUMNS
 from activebroker.records.nanoseconds import has_nanoseconds
 from activebroker.records.nesting import leaves
 
+log = logging.getLogger(__name__)
 UNFIT = pa.ArrowException, ValueError, TypeError, ArithmeticError
 _STAND_INS = {
     pa.uint8(): pa.int16(),
@@ -32,7 +34,11 @@ _STAND_INS = {
 class Columns:
     """Those of a table, if it exists, and those that the next commit adds."""
 
-    def __init__(self, table: DeltaTable | None, partition_by: list[str]) -> None:
+    def __init__(
+        self, table: DeltaTable | None, partition_by: list[str], rounds: bool = True
+    ) -> None:
+        self._rounds = rounds
+        self._truncated: set[str] = set()  # the columns that have had their warning
         self.schema = pa.schema(table.schema().to_arrow() if table else [])
         self.partition_by = table.metadata().partition_columns if table else partition_by
         properties = table.metadata().configuration if table else {}
@@ -48,7 +54,9 @@ class Columns:
         columns = {}
         for name in dict.fromkeys(chain.from_iterable(records)):
             with _naming(name, type := known.get(name.lower())):
-                columns[name] = json_column([record.get(name) for record in records], type)
+                values = [record.get(name) for record in records]
+                columns[name] = json_column(values, type)
+                self._check_times(name, values, type)
         return self.fit(pa.record_batch(columns))
 
     def fit(self, rows: pa.RecordBatch) -> pa.Table:
@@ -81,10 +89,25 @@ class Columns:
                 columns.append(
                     pa.nulls(len(rows), type) if column is None else converted(column, type)
                 )
+                if column is not None and column.type != type:
+                    self._check_times(field.name, column, type)
         fitted = self._rules.apply(pa.table(columns, schema.names), schema)
         self._check(fitted)
         self.schema = schema
         return fitted
+
+    def _check_times(self, name: str, values: list[Any] | pa.Array, type: pa.DataType) -> None:
+        if name in self._truncated or "timestamp" not in str(type):
+            return
+        if truncates(values if isinstance(values, list) else values.to_pylist(), type):
+            if not self._rounds:
+                raise ValueError("it cannot hold digits below a microsecond")
+            self._truncated.add(name)
+            log.warning(
+                "The Delta column %r drops digits below a microsecond. To make dead letters of "
+                "such events, give the sink round=false.",
+                name,
+            )
 
     def _check(self, rows: pa.Table) -> None:
         for name in self.partition_by:

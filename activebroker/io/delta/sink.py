@@ -66,6 +66,7 @@ class Options(msgspec.Struct, frozen=True):
     partition_by: str | list[str] = ""
     history_seconds: Annotated[int, msgspec.Meta(ge=0)] = 3600
     shared: bool = False
+    round: bool = True
 
 
 class DeltaSink(Sink):
@@ -94,7 +95,7 @@ class DeltaSink(Sink):
         table = self._load()
         self._checkpoint = 0  # the version of the last one that is known
         self._number = (table.transaction_version(self._app) if table else None) or 0
-        self._columns = Columns(table, self._partition_by)
+        self._columns = Columns(table, self._partition_by, self._options.round)
         try:
             if self._partition_by not in ([], self._columns.partition_by):
                 raise ValueError(f"it is partitioned by {self._columns.partition_by}")

@@ -6,7 +6,7 @@ around, and refuse some numbers that fit.
 
 from __future__ import annotations
 
-import math
+import re
 import struct
 from collections.abc import Callable
 from decimal import Context, Decimal
@@ -21,11 +21,12 @@ from pyarrow import types
 
 from activebroker.events.columns.json_text import dumps
 from activebroker.events.columns.temporal import NUMBER
-from activebroker.records.verbatim import SHORT
+from activebroker.records.verbatim import exact_float
 
 _TYPES = {bool: pa.bool_(), int: pa.int64(), float: pa.float64()}
 _SAME = _TYPES | {str: pa.string()}
 _BELOW_MICROSECONDS = r"(\.\d{6})\d+"
+_has_nanoseconds = re.compile(r"\.\d{6}0*[1-9]").search
 _DECIMALS = Context(prec=38)
 
 
@@ -50,6 +51,20 @@ def converted(column: pa.Array, type_: pa.DataType) -> pa.Array:
     if column.type == type_ or (types.is_integer(column.type) and types.is_integer(type_)):
         return column.cast(type_)
     return json_column(column.to_pylist(), type_).cast(type_)
+
+
+def truncates(values: list[Any], type_: pa.DataType) -> bool:
+    """Whether a timestamp in these values, which fit the type, has digits below microseconds."""
+    if types.is_struct(type_):
+        return any(truncates([v.get(f.name) for v in values if v], f.type) for f in type_)
+    if types.is_map(type_):
+        pairs = [pair for v in values if v for pair in dict(v).items()]
+        sides = enumerate((type_.key_type, type_.item_type))
+        return any(truncates([pair[n] for pair in pairs], side) for n, side in sides)
+    if types.is_list(type_):
+        return truncates([item for v in values if v for item in v], type_.value_type)
+    texts = (v for v in values if isinstance(v, str))
+    return types.is_timestamp(type_) and any(map(_has_nanoseconds, texts))
 
 
 @lru_cache(maxsize=1024)
@@ -123,16 +138,7 @@ def _decimal(precision: int, scale: int, value: Any) -> Decimal:
 def _double(value: Any) -> float:
     if type(value) is float:
         return value
-    if type(value) is Raw:
-        near = float(text := bytes(value))
-        if (len(text) <= SHORT and 1e-300 < abs(near) < math.inf) or repr(near).encode() == text:
-            return near
-    near = float(number := _number(value))
-    # Other languages print a float with more digits than Python does.
-    printed = f"{near:.{len(number.as_tuple().digits) - 1}e}"
-    if number not in (_number(near), Decimal(printed)):
-        raise _changed(value)
-    return near
+    return exact_float(bytes(value).decode() if type(value) is Raw else str(_number(value)))
 
 
 def _single(value: Any) -> float:

@@ -19,8 +19,10 @@ from activebroker.io.files.output import Encoder
 from activebroker.io.files.sidecar import Layout
 from activebroker.io.sink import Refused
 from activebroker.records import plain_rows
+from activebroker.records.encoders import csv_contents
 from activebroker.records.table_casts import is_table_type, table_of
 from activebroker.records.target import target_of
+from activebroker.records.verbatim import exact_float
 
 GROUP_BYTES, GROUP_ROWS, GROUP_BATCHES = 32 << 20, 1 << 17, 4096  # of a row group, at most
 MOST_COLUMNS = 2000
@@ -63,7 +65,7 @@ class ParquetEncoder(Encoder):
             admitted.append(part)
 
         def refuse(row: int, error: BaseException) -> None:
-            if not isinstance(error, pa.ArrowException | ValueError | TypeError | OverflowError):
+            if not isinstance(error, pa.ArrowException | ValueError | TypeError | ArithmeticError):
                 raise error
             reason = f"It does not fit the columns of the Parquet file ({error})."
             refused.append(Refused(row, f"{reason} Declare an event type, or write JSON Lines."))
@@ -163,7 +165,10 @@ def slicer(batch: Batch, omitted: Sequence[str] = ()) -> Callable[[Sequence[int]
         return lambda some: _without(
             _table(batch.columns.slice(some[0], len(some)).columns[2:], batch.type), omitted
         )
-    rows = plain_rows(batch)
+    if target_of(batch.type).is_json:  # whose numbers may have more digits than floats
+        rows = [row if isinstance(row, dict) else {} for row in csv_contents(batch)]
+    else:
+        rows = plain_rows(batch)
     if omitted:
         rows = [{k: v for k, v in row.items() if k not in omitted} for row in rows]
     return lambda some: _columns_of(rows[some[0] : some[-1] + 1])
@@ -206,6 +211,8 @@ def _column(values: list[Any]) -> pa.Array:
         return pa.array(texts, pa.json_())
     if bool in kinds and len(kinds) > 1:  # Arrow would make a number of it
         raise TypeError("a field is a boolean in only some events")
+    if msgspec.Raw in kinds:
+        values = [exact_float(bytes(v).decode()) if type(v) is msgspec.Raw else v for v in values]
     return pa.array(values)
 
 

@@ -160,7 +160,10 @@ class Table:
         if not row:
             raise Unfit("It has no value for any column.")
         for name, text in () if self._rounds else row.items():
-            if text and values.is_rounded(text, column := self._columns[name]):
+            column = self._columns[name]
+            if text and (
+                values.is_rounded(text, column) or values.is_rounded_epoch(record[name], column)
+            ):
                 raise Unfit(f"{column.type} would round the field {name!r}: widen the column.")
         return row
 

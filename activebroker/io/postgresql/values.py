@@ -168,6 +168,19 @@ def is_rounded(text: str, column: Column) -> bool:
     return False
 
 
+def is_rounded_epoch(value: Any, column: Column) -> bool:
+    """Whether an epoch number, or one in a list, has digits that its input text lacks."""
+    if not column.base.startswith("timestamp"):
+        return False
+    if type(value) in (list, tuple):
+        return any(is_rounded_epoch(item, column) for item in value)
+    if type(value) not in (int, float, msgspec.Raw):
+        return False
+    # In any unit, the microsecond is the 15th digit until 2001, and the 16th since.
+    number = Decimal(dumps(value).decode())
+    return any(number.as_tuple().digits[15 if number.adjusted() % 3 == 2 else 16 :])
+
+
 def _text(value: Any, base: str, is_array: bool) -> str:
     if base in JSONS and not is_array:
         return _json(value)
