@@ -164,7 +164,9 @@ class Directory:
         self._placement = placement = SupplierPlacement(
             context, wiring, queue, self._moves, teardown, self._scheduler
         )
-        self._derivations = Derivations(context, wiring, teardown, placement, self._leases)
+        self._derivations = Derivations(
+            context, wiring, teardown, placement, self._leases, self._sources
+        )
         self._channels = Channels(context, wiring, teardown, placement, self._derivations, routing)
         self._wildcards = Wildcards(context, self._channels, self._submit)
         self.copies = None if stored is None else Copies(context, stored.head, self._tell_members)

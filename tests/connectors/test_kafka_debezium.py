@@ -2,6 +2,7 @@
 
 import base64
 import json
+import socket
 import subprocess
 import sys
 from dataclasses import dataclass, make_dataclass
@@ -21,6 +22,7 @@ from activebroker.events import JSON, EventType
 from activebroker.io import Url
 from activebroker.io.kafka.debezium import Debezium
 from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema
+from activebroker.windows import Aggregate, Count, Tumbling
 from predicate_extract import TRUE
 
 pytestmark = pytest.mark.xdist_group("kafka")
@@ -131,6 +133,22 @@ def test_the_placeholder_in_an_array_of_fractions(items, item):
     with pytest.raises(Undecodable, match="REPLICA IDENTITY"):
         row_of(change("u", after, x=kind))
     assert row_of(change("u", after, {"x": [item(0)] * 28}, x=kind)) == {"x": [0] * 28}
+
+
+@pytest.mark.parametrize("options", [{}, {"op_field": "op"}])
+@pytest.mark.parametrize("order", [list, reversed])
+def test_a_window_over_updates_warns_once(order, options, caplog):
+    with socket.create_server(("127.0.0.1", 0)) as idle, ab.Fabric() as fabric:
+        rows, url = fabric.channel("rows", ab.Json), f"kafka://127.0.0.1:{idle.getsockname()[1]}/t"
+        some = rows.derive(lambda row: row["id"] > 0)
+        steps = [
+            lambda: rows.add_source(url, paused=True, **UNWRAP, **options),
+            lambda: some.derive(Aggregate(Tumbling(60), n=Count())),
+        ]
+        for step in order(steps):
+            assert "each update" not in caplog.text
+            step()
+    assert caplog.text.count("each update") == (not options)
 
 
 def test_a_field_tells_the_operation():

@@ -25,6 +25,7 @@ from activebroker.directory.engine.changes import AwaitStored, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.log_relocation import relocate
+from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.handlers.table_references import check_name, check_tables, with_defaults
 from activebroker.directory.logs.histories import past_of
 from activebroker.directory.logs.replays import plan_replays, remind_later, start_replays
@@ -74,6 +75,7 @@ class Derivations:
         teardown: Teardown,
         placement: SupplierPlacement,
         leases: Leases,
+        sources: Sources,
     ) -> None:
         self._context = context
         self._graph = context.graph
@@ -82,6 +84,7 @@ class Derivations:
         self._teardown = teardown
         self._placement = placement
         self._leases = leases
+        self._sources = sources
 
     def derive(
         self, body: Derive, is_parked: Callable[[Derived], bool] = lambda _: False
@@ -148,7 +151,8 @@ class Derivations:
         if isinstance(child, Log | Sink | Keeper):
             yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
-        return replace(child.info, warning=beside_twin(self._graph, child))
+        warning = beside_twin(self._graph, child) or self._sources.warning_for(child)
+        return replace(child.info, warning=warning)
 
     def _names_lost_broker(self, body: Derive, known: Channel | None) -> bool:
         """Whether a request names brokers that are down, and from which its filter has been

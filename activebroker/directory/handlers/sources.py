@@ -23,7 +23,8 @@ from activebroker.directory.engine import announcements, failure_reports, source
 from activebroker.directory.engine.changes import Calls, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.supplier_notices import announce, upstream
-from activebroker.directory.model.channels import Root
+from activebroker.directory.model.change_events import updates_warning
+from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.dead_letter_ledger import Ledger
 from activebroker.directory.model.names import broker_named, central_brokers, channel_named
 from activebroker.directory.model.redeployment import beside_connector, connector_stays
@@ -107,7 +108,7 @@ class Sources:
             source = self._create(channel, body)
             warning = beside_connector(
                 "Source", body.spec, body.at, ((e.spec, e.at) for e in others)
-            )
+            ) or updates_warning([body.spec], self._context.graph.below(channel))
         else:
             self._find(source, channel, body)
             at = source.stored.at
@@ -121,6 +122,12 @@ class Sources:
             below = self._context.graph.children(channel)
             yield from announcements.announce(self._context, below, {name + placeholders.SOURCE: 0})
         return SourceAdded(source.stored.spec.id, warning)
+
+    def warning_for(self, made: Derived) -> str:
+        """The warning for a new channel about the sources above it, if one is due."""
+        roots = upstream(made) if made.own_stream else ()
+        specs = (self.all[name].stored.spec for root in roots for name in root.sources)
+        return updates_warning(specs, [made])
 
     def _create(self, channel: Root, body: AddSource) -> Source:
         name, other = body.spec.name, self._context.graph.channels.get(body.spec.name)
