@@ -209,3 +209,11 @@ def test_a_later_run_continues_a_copy_and_an_export(pg, tmp_path):
         run("--from", source, "--to", tmp_path / "t.parquet", "--data", tmp_path / "export")
     assert pg.sql("TABLE u") == pg.sql("TABLE t")
     assert pq.read_table(tmp_path / "t.parquet")["data"].to_pylist() == [b"ab"] * 2
+
+
+def test_a_field_whose_meaning_is_guessed_is_logged(pg, tmp_path, caplog):
+    pg.sql("CREATE TABLE t (id int, took interval, doc jsonb)")
+    pq.write_table(pa.table({"id": [1], "took": [5], "doc": ["{}"]}), tmp_path / "t.parquet")
+    run("--from", tmp_path / "t.parquet", "--to", f"{pg.url}?table=t")
+    took, doc = (line for line in caplog.messages if line.startswith("The column"))
+    assert "integers as seconds" in took and "as JSON strings" in doc

@@ -127,6 +127,9 @@ class Job:
         """That of the output, which is empty for JSON; None unless records are written as text."""
         if self._format in ("parquet", "avro") or self.is_operator or self._has_output:
             return None
+        if self.sink.scheme in ("postgres", "postgresql") and not isinstance(self.filter, Mapping):
+            # Text columns need the cells. No input has this delimiter, so numbers get a point.
+            return "\n"
         usual = {"csv": ",", "tsv": "tab"}.get(self._format or "")
         return delimiter_of(str(self.sink.options.get("delimiter") or usual)) if usual else ""
 

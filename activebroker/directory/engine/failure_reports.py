@@ -1,13 +1,17 @@
 """Reports failures to the processes that a stage does not know.
 
 A stage reports to its channel's owner. The directory reports to the *watchers*: processes that
-have derived a kept filter again, upgraded it, or added a source.
+have derived a kept filter again, upgraded it, or added a source. If none of these is present, the
+directory logs a warning itself.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 
+from activebroker.core.errors import shortened
+from activebroker.core.escaping import visible
 from activebroker.core.names import member_of
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Derived
@@ -15,6 +19,9 @@ from activebroker.filters import Failure
 from activebroker.filters.runners.failure_kinds import samples_of
 from activebroker.protocol.letters import Failed, Letter
 from activebroker.protocol.messages import FailuresReported
+
+log = logging.getLogger(__name__)
+WARNING_INTERVAL = 300.0  # seconds between the warnings about one channel
 
 
 def watch(context: Context, channel: Channel, node: str) -> None:
@@ -34,6 +41,16 @@ def report(context: Context, channel: Channel, failed: Sequence[Failed]) -> None
         body = FailuresReported(channel.name, sum(span.count for span in failed), samples)
         for node in nodes:
             context.tell(node, body)
+    elif isinstance(channel, Derived) and channel.owner not in context.members:
+        _warn(context, channel, failed)
+
+
+def _warn(context: Context, channel: Derived, failed: Sequence[Failed]) -> None:
+    letter = next((letter for span in failed for letter in span.letters), None)
+    if letter is not None and context.now >= channel.next_failure_warning:
+        channel.next_failure_warning = context.now + WARNING_INTERVAL
+        error = visible(shortened(letter.error, 200)).removesuffix(".")
+        log.warning("%r has new dead letters: %s. See activebroker errors.", channel.name, error)
 
 
 def _failure(channel: Channel, letter: Letter) -> Failure:

@@ -119,6 +119,7 @@ class _Channel:
     versions: list[TypeDescription] = field(default_factory=list)
     remains: Remains | None = None  # its dead letters, once it is closed
     watchers: tuple[Member, ...] = field(default=(), kw_only=True)  # see `failure_reports.py`
+    next_failure_warning: float = field(default=0.0, kw_only=True)
 
     @property
     def known_as(self) -> str:

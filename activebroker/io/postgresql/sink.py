@@ -103,6 +103,7 @@ class PostgresSink(Sink):
                 self._database, self._name, *fields, options.types, options.create, options.round
             )
             self._table.fit(context.type)
+            self._table.warn_of_guesses(context.type)
             self._end()
         return mark
 

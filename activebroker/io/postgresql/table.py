@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from itertools import chain, groupby
@@ -17,12 +18,20 @@ from activebroker.io.postgresql import values
 from activebroker.io.postgresql.database import Column, Database, explaining, quoted
 from activebroker.records.target import Unfit
 
+log = logging.getLogger(__name__)
 Row = dict[str, str | None]
 MOST_COLUMNS = 1000  # that events can add; PostgreSQL's limit of 1,600 counts dropped ones too
 COPY_ROWS = 2048  # the server parses so many while the next are encoded
 LOCK = "SELECT pg_advisory_xact_lock(hashtext('activebroker'), hashtext($1))"  # for a CREATE
 _SYSTEM = {"tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"}
 _NO_COPY = "SELECT 1 FROM pg_class WHERE oid = to_regclass($1) AND (relrowsecurity OR relhasrules)"
+_AS_STRINGS = "strings as JSON strings. If they hold documents, parse them in a map"
+_GUESSES = {  # by the types of a field and of its column
+    ("bigint", "interval"): "integers as seconds. For another unit, such as Delta's microseconds, "
+    "make a timedelta in a map",
+    ("text", "json"): _AS_STRINGS,
+    ("text", "jsonb"): _AS_STRINGS,
+}
 _CSV = pyarrow.csv.WriteOptions(include_header=False, batch_size=COPY_ROWS)
 
 
@@ -86,6 +95,14 @@ class Table:
         except (Unfit, InvalidOption) as error:
             raise ConnectorFailed(str(error), cause="invalid") from None
 
+    def warn_of_guesses(self, type: EventType) -> None:
+        """Name the fields that may have lost their meaning in a format such as Delta."""
+        for name, kind in values.fields_of(type).items():
+            if name in self._omitted or not (column := self._columns.get(name)):
+                continue
+            if guess := _GUESSES.get((values.type_of_field(kind, type) or "", column.base)):
+                log.warning("The column %r of %s takes %s.", name, self._name, guess)
+
     def _lacks(self, name: str) -> bool:
         return name not in self._columns and name not in self._omitted
 
@@ -132,7 +149,7 @@ class Table:
             return [(dict(zip(names, e, strict=True)), False) for e in zip(*texts, strict=True)]
         rows: list[tuple[Row, bool] | str] = []
         tombstones = batch.tombstones
-        for index, record in enumerate(values.records_of(batch)):
+        for index, record in enumerate(values.records_of(batch, self._columns, self._omitted)):
             deletes = tombstones is not None and bool(tombstones[index])
             try:
                 rows.append((self._row(record, deletes), deletes))

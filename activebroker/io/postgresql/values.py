@@ -27,6 +27,7 @@ from activebroker.events.columns.scalars import Bool, Dated, Float, Int, Str
 from activebroker.events.columns.temporal import NUMBER, timestamp_of_number
 from activebroker.events.columns.values import Either
 from activebroker.events.match import Match
+from activebroker.io.postgresql.cells import fit_cells
 from activebroker.io.postgresql.database import Column
 from activebroker.records.encoders import each_content, json_messages
 from activebroker.records.nanoseconds import TOO_FINE, exact
@@ -100,11 +101,14 @@ def _type_of(arrow: pa.DataType, kind: str | None = None) -> str:
     return "timestamptz" if getattr(arrow, "tz", None) else _TYPES.get(name, "jsonb")
 
 
-def records_of(batch: Batch) -> list[Any]:
+def records_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> list[Any]:
     """The values of each event by their columns, or the error that tells why it has none."""
     target = target_of(batch.type)
     if target.is_json or target.keeps_text or target.keeps_cells:
-        return [e if isinstance(e, Exception) else with_digits(e) for e in json_messages(batch)]
+        rows = [e if isinstance(e, Exception) else with_digits(e) for e in json_messages(batch)]
+        if target.keeps_cells:
+            fit_cells(batch, rows, columns, omitted)
+        return rows
     records = each_content(batch, _record_with_nanoseconds if target.has_twins else _record)
     for (key, kind), array in zip(
         fields_of(batch.type).items(), batch.columns.columns[2:], strict=False
@@ -259,7 +263,7 @@ def arrays_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> di
     if (fields := fields_of(batch.type)) and by_columns:
         arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
         return {n: _of_array(k, array, columns[n]) for (n, k), array in arrays if n not in omitted}
-    if len({*map(len, records := records_of(batch))}) > 1:
+    if len({*map(len, records := records_of(batch, columns, omitted))}) > 1:
         raise Unfit("the events have different fields")
     names = records[0].keys() - omitted
     return {name: _of_list([each[name] for each in records], columns[name]) for name in names}

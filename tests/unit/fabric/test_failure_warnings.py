@@ -64,6 +64,24 @@ def test_each_process_that_derives_a_kept_filter_logs_it(logged, plain_brokers) 
     assert [line.split()[0] for line in logged()] == ["Filter", "Closed"] * 2
 
 
+def test_the_directory_logs_failures_after_the_program_has_left(plain_brokers) -> None:
+    def warnings() -> int:
+        text = "".join(path.read_text() for path in plain_brokers._folder.glob("*.log"))
+        return text.count("'unwatched-euros' has new dead letters: KeyError: 'cnets'")
+
+    with ab.connect(plain_brokers.address, plain_brokers.key) as fabric:
+        fail(fabric, "unwatched", [1], keep=True, at="atlanta")
+    assert warnings() == 0
+    with ab.connect(plain_brokers.address, plain_brokers.key) as fabric:
+        orders, euros = fabric.channel("unwatched"), fabric.channel("unwatched-euros")
+        with euros.subscribe(lambda _: None), orders.supplier() as supplier:
+            for count in (2, 3):
+                supplier.publish({"cents": 1})
+                assert euros.errors.wait(count, 60)
+        orders.close()
+    assert warnings() == 1
+
+
 def test_connectors_at_a_broker_are_logged(logged, plain_brokers, tmp_path) -> None:
     (tmp_path / "in.jsonl").write_text('{"a": 1}\n{"a": [2]}\nnot json\n')
     with ab.connect(plain_brokers.address, plain_brokers.key) as fabric:
