@@ -12,7 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from types import FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from activebroker.filters.pickling.imports import Imports, compiled, nested
 from activebroker.filters.pickling.stable_names import is_ours
@@ -139,7 +139,7 @@ def _refilled(old: Any, new: Any) -> Any:
     if isinstance(old, _CONTAINERS):
         old.clear()
         (old.extend if isinstance(old, list | deque) else old.update)(new)
-    elif type(old).__new__ is object.__new__ and hasattr(old, "__dict__"):
+    elif cast("object", type(old).__new__) is object.__new__ and hasattr(old, "__dict__"):
         vars(old).update(vars(new))
     else:
         return new

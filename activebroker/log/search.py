@@ -150,7 +150,7 @@ def _position_by_right_clocks(
     older than `time` and agrees with that clock.
     """
     sealed = range(first, span.committed.segment)
-    last = first + bisect_left(sealed, time, key=lambda number: _appended_by(span, number, now))
+    last = first + bisect_left(sealed, True, key=lambda n: _appended_by(span, n, now) >= time)
     for number in range(last, first - 1, -1)[:_SCANNED_SEGMENTS]:
         header, latest, found = span.header(number), _appended_by(span, number, now), position
         earliest = max(header.created, span.header(first).created) - _DELAY

@@ -29,7 +29,7 @@ from activebroker.records.nanoseconds import exact
 from activebroker.records.target import Unfit
 from activebroker.records.verbatim import restore, with_digits
 
-_SAME = frozenset((str, int, bool, type(None), msgspec.Raw))
+_SAME = frozenset[type]((str, int, bool, type(None), msgspec.Raw))
 WITH_FLOATS = _SAME | {float}  # for formats that have NaN and the infinities
 _ADDRESSES = (
     *(ipaddress.IPv4Address, ipaddress.IPv6Address),

@@ -30,14 +30,14 @@ def in_place_of(old: FilterSpec, function: object, events: EventType) -> object:
     """The filter that has a bare function in place of the old one's. Raises InvalidFilter."""
     options = {}
     if isinstance(function, Async):
-        function, options = function.filter, dict(function.options)
+        options, function = dict(function.options), function.filter
     needs, new = old.given_options.get("needs"), function
     if old.transform is not None:
         new = old.transform._with_function(function, events, needs) or function
     was_promised = old.given_options.get("deterministic") and old.written is not old.cls
     if was_promised and is_async(function) and not hasattr(function, "deterministic"):
         options.setdefault("deterministic", True)  # `pack_successor` keeps the other options
-    return Async(new, **options) if options else new  # type: ignore[arg-type]
+    return Async(new, **options) if options else new
 
 
 def like_running(running: Envelope, function: object, events: EventType, key: bytes) -> object:
