@@ -124,6 +124,7 @@ class _Channel:
     remains: Remains | None = None  # its dead letters, once it is closed
     watchers: tuple[Member, ...] = field(default=(), kw_only=True)  # see `failure_reports.py`
     gaps: tuple[GapRecord, ...] = field(default=(), kw_only=True)  # see `engine/gaps.py`
+    next_failure_warning: float = field(default=0.0, kw_only=True)
 
     @property
     def known_as(self) -> str:
