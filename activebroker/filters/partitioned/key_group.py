@@ -205,6 +205,7 @@ class KeyGroup(RowGroup, KeyedRunner):
             pieces_of(made.batches),
             packed_places(places),
             (0, 0) if last is None else (last.seq, last.time),
+            count=parcel.count if stream.aligned else 0,
             ties=ties if any(ties) else (),
             suppliers=parcel.suppliers,
             turns=packed_places(turns) if self._shared else b"",

@@ -164,6 +164,8 @@ class Merger(PartRunner):
         order = _order(parcels) if parcels else np.empty(0, np.int64)
         places = unpacked(b"".join(each.places for each in parcels))[order]
         cuts = np.searchsorted(places, [2 * place + AT for place, _ in suppliers.ends])
+        if len({each.count for each in parcels if each.count}) > 1:
+            order, cuts[:] = _reconciled(parcels, batches, order), len(order)
         ends = [name + suffix for _, name in suppliers.ends]
         for rows, end in zip(np.split(order, cuts), [*ends, None], strict=True):
             for batch in (
@@ -210,6 +212,32 @@ def _order(parcels: list[Parcel]) -> Ints:
     )
     ranks = list(zip(places.tolist(), chain.from_iterable(ties), strict=True))
     return np.array(sorted(order.tolist(), key=ranks.__getitem__))
+
+
+def _reconciled(parcels: list[Parcel], batches: list[Batch], order: Ints) -> Ints:
+    """The order of a round that some groups got again without a lost supplier's events.
+
+    Their places cannot be compared. So each group keeps its own order, and a result waits while
+    another group's next result of the same supplier has a lower sequence number.
+    """
+    groups = [n for n, each in enumerate(parcels) for _ in places_of(each)]
+    headers = [(batch.supplier, seq) for batch in batches for seq in batch.seqs.tolist()]
+    queues = [deque[int]() for _ in parcels]
+    seqs = {batch.supplier: [deque[int]() for _ in parcels] for batch in batches}
+    for row in order.tolist():
+        queues[groups[row]].append(row)
+        seqs[headers[row][0]][groups[row]].append(headers[row][1])
+
+    def overtakes(row: int) -> bool:
+        supplier, seq = headers[row]
+        return any(each[0] < seq for each in seqs[supplier] if each)
+
+    rows = []
+    for _ in order:
+        rows.append(row := min((queue[0] for queue in queues if queue), key=overtakes))
+        queues[groups[row]].popleft()
+        seqs[headers[row][0]][groups[row]].popleft()
+    return np.array(rows, np.int64)
 
 
 def _ranks_of(parcel: Parcel) -> Ints:

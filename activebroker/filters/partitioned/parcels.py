@@ -75,8 +75,8 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     pieces: tuple[Piece, ...] = ()
     places: bytes = b""  # in the round, of each event
     last: tuple[int, int] = (0, 0)  # sequence number and time of the stream's last event so far
+    count: int = 0  # events of the round, in all groups; only aligned groups pass it on
     # To a key group:
-    count: int = 0  # events of the round, in all groups
     newest: bytes = b""  # the round's newest event time at each of these events, and at its end
     ticks: bytes = b""  # if the filter has timers or `on_expire`
     padding: bytes = b""

@@ -49,7 +49,7 @@ def test_subscribers_are_connected_before_the_filter_is_fed_again(bench: Bench) 
     bench.replies["c", ReleaseInlet] = HAD
     assert bench.recover("b2") == "b2"
     (stage,) = bench.late.stages.values()
-    spec = stage_spec(bench.late, stage, True, SAVED)
+    spec = stage_spec(bench.late, stage, True, SAVED, proof="imports")
     out, into = bench.trade.out, bench.graph.into(stage.id)[0]
     assert bench.asked == [
         ("b1", Undeploy(old, discard=True)),
