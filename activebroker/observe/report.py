@@ -139,6 +139,7 @@ class Derivation(msgspec.Struct, frozen=True):
     state_bytes: int | None = None
     stall: str = ""  # for whom its events have waited long, and what helps
     tables: str = ""  # for which it waits; `stall` says why
+    replayed_events: int = 0  # dead letters that have succeeded; `lost_events` never falls
 
 
 class Part(msgspec.Struct, frozen=True):

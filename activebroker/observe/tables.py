@@ -254,8 +254,10 @@ def _workers(derivations: list[Derivation]) -> Table:
 
 
 def _lost(each: Derivation) -> str:
-    late = f" ({_count(each.late_events)} late)" if each.late_events else ""
-    return f"{_count(each.lost_events)}{late}"
+    lost = max(0, each.lost_events - each.replayed_events)
+    counts = {"late": min(lost, each.late_events), "replayed": each.replayed_events}
+    notes = ", ".join(f"{_count(count)} {word}" for word, count in counts.items() if count)
+    return f"{_count(lost)} ({notes})" if notes else _count(lost)
 
 
 def _connectors(connectors: list[ConnectorStatus]) -> Table:

@@ -66,6 +66,7 @@ class StageStatus(msgspec.Struct, frozen=True, gc=False):
     usage: Usage | None = None  # None: it has no worker process
     state_bytes: int | None = None  # in its last snapshot; None if it has taken none
     tables: str = ""  # for which it waits; `stall` says why
+    replayed_events: int = 0  # dead letters that have succeeded; `lost_events` never falls
 
 
 class PartStatus(msgspec.Struct, frozen=True):

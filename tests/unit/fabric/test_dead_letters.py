@@ -9,12 +9,15 @@ from dataclasses import dataclass
 from itertools import islice
 
 import pytest
+from rich.console import Console
 from trading_for_tests import PATIENCE
 
 import activebroker as ab
 from activebroker import aio
 from activebroker.core.errors import Closed, FilterStopped, InvalidOption, ReplayFailed
 from activebroker.core.limits import MAX_DEAD_LETTER_EVENT_BYTES
+from activebroker.observe.report import report
+from activebroker.observe.tables import tables
 from activebroker.protocol.letters import MOST_LETTERS
 
 
@@ -91,6 +94,18 @@ def publish(supplier, *cents, card="a"):
 
 def take(events, count):
     return [(e.supplier, e.seq, e.content.cents) for e in islice(events, count)]
+
+
+def test_the_status_does_not_show_replayed_letters_as_lost(fabric, orders):
+    small = orders.derive(Picky, at="atlanta")
+    with orders.supplier() as shop:
+        publish(shop, 101, 102, 900)
+        assert small.errors.wait(3)
+        small.reconfigure(limit=500)
+        assert small.errors.replay() == 2
+        with (console := Console(width=200)).capture() as shown:
+            console.print(tables(report(fabric.status(), at=0)))
+    assert "1 (2 replayed)" in shown.get()
 
 
 def test_a_letter_has_its_event_and_is_plain_data(fabric, orders):

@@ -60,6 +60,7 @@ class LetterReplay(Job):
         self._untold = False  # the outcome has grown since `take_outcome`
         # A request that was late may be made again before the directory has its outcome.
         self.succeeded: deque[int] = deque(maxlen=MOST_LETTERS)
+        self.replayed_events = 0  # that have succeeded here
 
     @property
     def under_way(self) -> bool:
@@ -207,6 +208,7 @@ class LetterReplay(Job):
         before = self._outcome
         self._outcome = Replayed((*before.succeeded, *succeeded), (*before.failed, *failed))
         self.succeeded += succeeded
+        self.replayed_events += len(succeeded)
         self._untold = True
 
     def _made(self, run: Run, result: RunResult) -> list[Item]:
