@@ -17,7 +17,7 @@ from activebroker.events import EventType
 from activebroker.events.columns.json_text import dumps
 from activebroker.records import spans
 from activebroker.records.block import BadRecord
-from activebroker.records.cells import ISO_DAY, decoded, folded, number_with
+from activebroker.records.cells import ISO_DAY, decoded, folded, number, number_with
 from activebroker.records.csv_header import Header, distinct_names
 from activebroker.records.csv_lexer import Grid, unquoted
 from activebroker.records.csv_styles import (
@@ -45,7 +45,7 @@ from activebroker.records.target import (
     parsed_type,
     resumed,
 )
-from activebroker.records.verbatim import FORMULA, SHORT, digits_of, entry
+from activebroker.records.verbatim import FORMULA, LONG_NUMBER, SHORT, digits_of, entry, rounding_of
 from predicate_extract.algebra.projection import Projection
 
 _SAMPLE = 300  # distinct cells of a column, from which its style is learned
@@ -302,6 +302,23 @@ class CsvRows(Parsed):
             items = read_all(coded.dictionary, read, annotation, self.styles[index].mark)
             values[key] = Values(items, coded.indices.to_numpy())
         return values
+
+    def _rounded(self, target: Target, places: Ints) -> dict[int, str]:
+        found = {}
+        for key, (index, read) in self._readers_for(target).items():
+            if target.annotations.get(target.names.get(key, "")) in ("str", "int"):
+                continue
+            cells = self._column(index, self._at[places])
+            long = np.flatnonzero(spans.matches(cells, f".{{16}}|{LONG_NUMBER}"))
+            for place, raw in zip(places[long].tolist(), cells.take(long).to_pylist(), strict=True):
+                with suppress(ValueError):
+                    if repr(float(raw)).encode() == raw:
+                        continue
+                with suppress(Unfit):  # the record is bad anyway
+                    text = number(self._cell(raw), self.styles[index].mark)
+                    if text and (reason := rounding_of(text)) and type(read(raw)) is float:
+                        found[place] = f"column {key!r}: {reason}"
+        return found
 
     def _pieces(self, places: Ints) -> list[Ints]:
         return [places]  # each distinct cell is read once

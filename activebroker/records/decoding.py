@@ -60,13 +60,17 @@ class Parsed(Block):
 
     def _events_at(self, target: Target, places: Ints) -> Decoded:
         parts: list[Part] = []
+        faults = self.faults
+        if target.is_exact and len(places) and (rounded := self._rounded(target, places)):
+            faults = [*faults, *(self._bad(*pair) for pair in rounded.items())]
+            places = np.setdiff1d(places, list(rounded))
         left = places
         if len(places) > _FEW or (target.is_json and len(places)):
             left = self._quickly(target, places, parts)
         bad = self._singly(target, left, parts) if len(left) or not parts else []
         places, columns = _joined(parts)
-        if self.faults:
-            bad = sorted([*bad, *self.faults], key=lambda each: each.row)
+        if faults:
+            bad = sorted([*bad, *faults], key=lambda each: each.row)
         return Decoded(self.rows[places], columns, bad, len(self.rows) + len(self.faults))
 
     def type_for(self, type: EventType, fields: Projection) -> EventType | None:
@@ -144,6 +148,10 @@ class Parsed(Block):
         if target.keeps_cells:
             text = self._cells_of(target, np.array([place]))[0].as_py()
         return target.content(record, text)
+
+    def _rounded(self, target: Target, places: Ints) -> dict[int, str]:
+        """The places of the records with a number that a float would round, and the reasons."""
+        return {}
 
     def _texts(self, places: Ints) -> tuple[pa.Array, Bools | None]:
         """The JSON texts of records as strings, and the records that lack one so far."""

@@ -24,7 +24,8 @@ CELLS = "_cells"  # the same for CSV; see `verbatim`
 # "closed": whether other keys are refused; "csv": whether the keys are a CSV file's header.
 # Optional are "wide": the fields that take any value, whatever the first records had; and "cells",
 # if it has CELLS: the delimiter of the output, which is empty for JSON; and "unseen": the keys that
-# only later records may have, as other spellings of dotted names.
+# only later records may have, as other spellings of dotted names; and "exact": whether a record is
+# bad if a float would round one of its numbers.
 Shape = dict[str, Any]
 
 ANNOTATIONS: dict[str, Any] = {

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from activebroker.core import decoding
 from activebroker.events.columns.generated import Namespace
@@ -36,7 +37,7 @@ from activebroker.records.target import (
     Values,
     resumed,
 )
-from activebroker.records.verbatim import with_digits
+from activebroker.records.verbatim import LONG_NUMBER, rounding_in, with_digits
 from predicate_extract import Predicate
 
 LEAST_SEARCHED = 500  # records; the search has a fixed cost
@@ -111,6 +112,12 @@ class JsonTexts(Parsed, Searchable[tuple[dict[str, Values], Bools]]):
 
     def _text(self, record: Mapping[str, Any], place: int) -> bytes:
         return self._data[self._starts[place] : self._ends[place]]
+
+    def _rounded(self, target: Target, places: Ints) -> dict[int, str]:
+        is_long = pc.match_substring_regex(texts := self._cut(places), LONG_NUMBER)
+        reasons = map(rounding_in, texts.filter(is_long).to_pylist())
+        found = zip(places[is_long.to_numpy(zero_copy_only=False)].tolist(), reasons, strict=True)
+        return {place: reason for place, reason in found if reason}
 
     def _cut(self, places: Ints) -> pa.Array:
         return cut(self._data, self._starts[places], self._ends[places])

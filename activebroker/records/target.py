@@ -67,6 +67,7 @@ class Target:
         self.keeps_cells = self.inferred and CELLS in self.kinds
         self.closed = self.inferred and self.shape["closed"] and type.projection is None
         self.has_twins = bool(self.shape.get("twins"))  # see `nanoseconds`
+        self.is_exact = bool(self.shape.get("exact"))
         self.is_json = type.whole == JSON
         keys = {} if type.untyped else keys_of(cls)
         self.keys = {name: key for name, key in keys.items() if name in self.kinds}

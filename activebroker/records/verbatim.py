@@ -10,7 +10,8 @@ from __future__ import annotations
 import json
 import math
 import re
-from decimal import Decimal
+from contextlib import suppress
+from decimal import Context, Decimal
 from typing import Any
 
 import msgspec
@@ -21,6 +22,7 @@ from activebroker.records.cells import number
 # A spreadsheet takes these for the start of a formula.
 FORMULA = r" *[=+\-@]|[\t\r\n]"
 SHORT = 15  # characters of a number, all of which a float keeps
+LONG_NUMBER = r"[\d.]{16}|\d[eE][-+]?\d{3}"  # a float keeps every other number
 _JSON_NUMBER = re.compile(r"-?(0|[1-9]\d*)(\.\d+)?([eE][-+]?\d+)?", re.ASCII).fullmatch
 _is_formula = re.compile(FORMULA).match
 _with_digits = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
@@ -43,12 +45,36 @@ def exact_float(text: str) -> float:
     near = float(text)
     if (len(text) <= SHORT and 1e-300 < abs(near) < math.inf) or repr(near) == text:
         return near
-    number = Decimal(text)
+    number = Decimal(text, Context(traps=[]))  # NaN if the exponent is out of range
     # Other languages print a float with more digits than Python does.
-    printed = f"{near:.{len(number.as_tuple().digits) - 1}e}"
+    printed = f"{near:.{len(number.as_tuple().digits[1:])}e}"
     if number not in (Decimal(repr(near)), Decimal(printed)):
         raise ValueError(f"a double cannot hold {text[:100]} exactly")
     return near
+
+
+def rounding_in(text: bytes) -> str | None:
+    """The reason for a bad record, if a float would round a number in a JSON text."""
+    try:
+        _with_exact_floats(text)
+    except (ValueError, RecursionError):
+        numbers: list[str] = []
+        with suppress(ValueError, RecursionError):  # Python also reads NaN
+            json.loads(text, parse_float=numbers.append)
+        return next(filter(None, map(rounding_of, numbers)), None)
+    return None
+
+
+def rounding_of(number: str) -> str | None:
+    """The reason for a bad record, if a float would round this number."""
+    try:
+        exact_float(number)
+    except ValueError as error:
+        return f"{error}. Declare a type: a Decimal field keeps the digits, and a float rounds them"
+    return None
+
+
+_with_exact_floats = msgspec.json.Decoder(float_hook=exact_float).decode
 
 
 def digits_of(cell: str, value: Any, mark: str) -> Any:

@@ -215,7 +215,9 @@ class Job:
         # A type of columns has no hidden field, which `asdict` would copy to the output.
         columns = self.needs_columns or (access.lists_fields and self._has_output)
         needs = Needs(columns, self._delimiter, self.data is not None)
-        return sample.inferred(access, where, needs, reporter.warn)
+        shape = sample.inferred(access, where, needs, reporter.warn)
+        is_copy = self._format in ("parquet", "avro") and not (self.is_operator or self._has_output)
+        return shape | {"exact": True} if is_copy else shape
 
     def _narrowed(self, shape: Shape, reads: set[Field]) -> Shape:
         """Only the fields that are read, if events are written as the text that they came in: the

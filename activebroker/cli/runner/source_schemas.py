@@ -13,13 +13,15 @@ from activebroker.cli.runner.parquet_type import may_compute
 from activebroker.events import JSON, EventType
 from activebroker.filters import FilterSpec
 from activebroker.filters.transforms.transform import BatchTransform
+from activebroker.io.files import FileSource
 from activebroker.io.url import POSTGRESQL, BuiltInUrl, Url
 from activebroker.records import Block, Mappings, infer, type_from
 from activebroker.records.decoding import Parsed
 from activebroker.records.inference import field_names
 from activebroker.records.inferred import Shape
 from activebroker.records.options import listed
-from activebroker.records.shape_schemas import Schemas
+from activebroker.records.shape_schemas import Schemas, schema_in
+from activebroker.records.table_casts import is_table_type
 from activebroker.records.table_shapes import reads_map_by_attribute, table_shape
 from activebroker.records.target import target_of
 from predicate_extract import Predicate
@@ -104,9 +106,17 @@ def declared_shape(
 def with_column_types(
     sink: Url, inputs: Sequence[Input], filter: object, type: EventType, report: Report
 ) -> Url:
-    """A table's sink with what JSON does not tell about the columns of other tables."""
-    if not all(map(_is_table, [sink.expanded(), *(input.url for input in inputs)])):
+    """A table's sink with what events do not tell about the columns of other tables."""
+    if not _is_table(sink.expanded()):
         return sink
+    if not all(_is_table(input.url) for input in inputs):
+        options: dict[str, object] = {}
+        if (reals := _reals(type)) and _forwards_rows(filter, type):
+            options["types"] = reals
+        if is_table_type(type) and any(map(_is_delta, inputs)) and _forwards_rows(filter, type):
+            options["guess"] = False  # its integers and strings may stand in for other types
+        options = {k: v for k, v in options.items() if k not in sink.expanded().options}
+        return replace(sink, options={**options, **sink.options}) if options else sink
     found: dict[str, set[str]] = {}
     for input in inputs:
         for column in input.ask(lambda source: source.columns(), report):
@@ -121,10 +131,25 @@ def with_column_types(
     return replace(sink, options={"types": types, **sink.options, "base64": base64})
 
 
+def _reals(type: EventType) -> dict[str, str]:
+    """The SQL types of a source's 32-bit floats, to which a double would add digits."""
+    source, types = target_of(type).shape.get("source"), {}
+    for field in schema_in(source) if source else ():
+        is_list = hasattr(field.type, "value_field")
+        if (field.type.value_type if is_list else field.type) == pa.float32():
+            types[field.name] = "real" + "[]" * is_list
+    return types
+
+
 def _forwards_rows(filter: object, type: EventType) -> bool:
     if filter is None or isinstance(filter, Mapping):  # rules give matches
         return filter is None
     return (spec := FilterSpec.of(filter)).operator is None and not may_compute(spec, type)
+
+
+def _is_delta(input: Input) -> bool:
+    files = input.inner.files()[:1] if isinstance(input.inner, FileSource) else []
+    return any((folder / "_delta_log").is_dir() for file in files for folder in file.parents)
 
 
 def _is_table(url: Url) -> bool:

@@ -16,6 +16,7 @@ from pyarrow import types
 from activebroker.io.delta.rules import Rules, is_generated
 from activebroker.io.delta.values import converted, json_column, truncates
 from activebroker.io.files.parquet_encoder import MOST_COLUMNS
+from activebroker.io.files.stand_ins import metadata_for, restored
 from activebroker.records.nanoseconds import has_nanoseconds
 from activebroker.records.nesting import leaves
 
@@ -45,6 +46,12 @@ class Columns:
         self._rules = Rules(self.schema, properties)
         self._is_mapped = properties.get("delta.columnMapping.mode", "none").lower() != "none"
 
+    def reloaded(self, table: DeltaTable) -> Columns:
+        """The table's current columns, with the same options and without repeated warnings."""
+        columns = Columns(table, [], self._rounds)
+        columns._truncated = self._truncated
+        return columns
+
     def fit_records(self, records: Sequence[Any]) -> pa.Table:
         """As `fit`, for JSON objects whose floats have their digits."""
         for record in records:
@@ -62,7 +69,7 @@ class Columns:
     def fit(self, rows: pa.RecordBatch) -> pa.Table:
         """Raises one of UNFIT, and adds no column then."""
         rows = rows.select([n for n, each in enumerate(rows.schema) if each.type != pa.null()])
-        own = [pa.field(each.name, _stored(each.type)) for each in rows.schema]
+        own = [pa.field(f.name, _stored(f.type), metadata=metadata_for(f)) for f in rows.schema]
         schema = pa.schema(_united(self.schema, own))
         if len(schema) > max(MOST_COLUMNS, len(self.schema)):
             raise ValueError(f"more than {MOST_COLUMNS} columns")
@@ -78,14 +85,13 @@ class Columns:
                 types.is_timestamp(e.type) and has_nanoseconds(e) for e in leaves(column)
             ):
                 raise ValueError(f"{name!r} has nanoseconds; declare an event type to round them")
-        given = {
-            each.name.lower(): column.cast(each.type)
-            for each, column in zip(own, rows.columns, strict=True)
-        }
+        given = dict(zip(map(str.lower, rows.schema.names), rows.columns, strict=True))
         columns = []
         for field in schema:
             column, type = given.get(field.name.lower()), _stored(field.type)
             with _naming(field.name, type):
+                if column is not None:  # a duration gets the unit of the table's column
+                    column = restored(field, column).cast(_stored(column.type))
                 columns.append(
                     pa.nulls(len(rows), type) if column is None else converted(column, type)
                 )

@@ -153,7 +153,8 @@ class DeltaSink(Sink):
         if (table.transaction_version(self._app) or 0) != self._number:
             raise ConnectionError("The sink has committed at another place, or its table is new.")
         rows = pa.concat_tables(self._rows, promote_options="permissive").combine_chunks()
-        columns = Columns(table, [])  # others may have changed them, and deltalake casts with loss
+        # Others may have changed the columns, and deltalake casts with loss.
+        columns = self._columns.reloaded(table)
         rows = pa.concat_tables(map(columns.fit, rows.to_batches()))
         least, before = (self._number // STEP + 1) * STEP, table.version()
         number = least + zlib.crc32(mark) % STEP

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from activebroker.io.files.parquet_folders import EMPTY, Partition, partitions_of
+from activebroker.io.files.stand_ins import restored_field
 from activebroker.records.nanoseconds import has_nanoseconds, in_microseconds
 from activebroker.records.nesting import leaf_types
 from activebroker.records.nesting import leaves as leaves_of
@@ -43,7 +44,7 @@ class ParquetFile:
             self.parquet = fine
         self.int96 = {self.parquet.reader.column_paths[leaf][0] for leaf in int96}
         schema = self.parquet.schema_arrow
-        fields = map(pa.Field.with_name, schema, distinct(schema.names))
+        fields = map(pa.Field.with_name, map(restored_field, schema), distinct(schema.names))
         self.schema: pa.Schema = pa.schema(fields, schema.metadata)
         is_path = isinstance(file.name, str | Path)  # a pipe's spool has a descriptor
         types = getattr(file, "folder_types", None)  # of a `RemoteFile`

@@ -17,6 +17,7 @@ from activebroker.io.files.positions import Cursor
 from activebroker.io.files.reader import CHUNK, NO_RECORDS, Demand, Piece, Reader
 from activebroker.io.files.remote import RemoteFile, status_of
 from activebroker.io.files.row_groups import RowGroups
+from activebroker.io.files.stand_ins import restored, restored_field
 from activebroker.io.files.text_reader import about
 from activebroker.log.pruning import may_match
 from activebroker.records import Columns, column_names
@@ -97,7 +98,7 @@ class ParquetReader(Reader):
             return Piece(NO_RECORDS, size, False)
         if len(set(names := batch.schema.names)) < len(names):
             batch = batch.rename_columns(distinct(names))
-        batch = self._in_utc(batch.slice(offset - first), demand.type)
+        batch = _restored(self._in_utc(batch.slice(offset - first), demand.type), demand.type)
         for key, value in constants.items():
             batch = batch.append_column(key, value.take(pa.repeat(0, len(batch))))
         return Piece(Columns(batch, self._fields), size, False)
@@ -131,6 +132,17 @@ class ParquetReader(Reader):
         if self._file.schema.names == self._parquet.schema_arrow.names:  # else two share a name
             type = type.project(self._fields)
         return self._file.leaves(column_names(type, self._file.schema.names)) or None
+
+
+def _restored(batch: pa.RecordBatch, type: EventType) -> pa.RecordBatch:
+    """Restore Delta's durations and JSON, except for fields that take integers and strings."""
+    target = target_of(type)
+    for index, field in enumerate(batch.schema):
+        if (own := restored_field(field)) is not field:
+            kind = target.kinds.get(target.names.get(field.name, ""))
+            if kind is None or "Json" in kind.signature or "duration[" in str(kind.arrow):
+                batch = batch.set_column(index, own, restored(field, batch.column(index)))
+    return batch
 
 
 def _damage(error: Exception) -> Exception:

@@ -34,7 +34,8 @@ _COLUMNS = """SELECT attname, format_type(atttypid, atttypmod),
         CASE WHEN b.typtype = 'e' THEN 'enum' ELSE b.typname END,
         is_array, attnotnull, atthasdef OR attidentity <> '' OR t.typdefault IS NOT NULL,
         attgenerated <> '', attidentity = 'a',
-        CASE WHEN b.typnamespace = 'pg_catalog'::regnamespace THEN format_type(b.oid, modifier) END
+        CASE WHEN b.typnamespace = 'pg_catalog'::regnamespace THEN format_type(b.oid, modifier) END,
+        b.typrelid
     FROM pg_attribute JOIN pg_type t ON t.oid = atttypid, LATERAL (
         WITH RECURSIVE layers(id, modifier, is_array, depth) AS (
             SELECT atttypid, atttypmod, false, 0 UNION ALL
@@ -44,7 +45,7 @@ _COLUMNS = """SELECT attname, format_type(atttypid, atttypmod),
             WHERE typbasetype <> 0 OR typinput = 'pg_catalog.array_in'::regproc)
         SELECT * FROM layers ORDER BY depth DESC LIMIT 1) innermost
     JOIN pg_type b ON b.oid = id
-    WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+    WHERE attrelid = {} AND attnum > 0 AND NOT attisdropped ORDER BY attnum"""
 
 
 class Options(msgspec.Struct):
@@ -70,6 +71,7 @@ class Column(NamedTuple):
     is_generated: bool
     is_always_identity: bool
     built_in: str | None  # `base` as in SQL, with its precision, if every database has that type
+    members: tuple[Column, ...] = ()  # the attributes of a composite `base`
 
 
 def options_of(url: Url, kind: type[T]) -> T:
@@ -164,4 +166,9 @@ class Database(psycopg.Connection[Any]):
 
     def columns(self, table: str) -> dict[str, Column]:
         """Empty if there is no such table."""
-        return {row[0]: Column(*row) for row in self.run(_COLUMNS, table)}
+        return {column.name: column for column in self._attributes("to_regclass($1)", table)}
+
+    def _attributes(self, relation: str, value: str) -> Iterator[Column]:
+        for *row, composite in self.run(_COLUMNS.format(relation), value):
+            members = self._attributes("$1::oid", str(composite)) if composite else ()
+            yield Column._make([*row, tuple(members)])

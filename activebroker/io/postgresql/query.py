@@ -18,7 +18,7 @@ from psycopg import sql
 from activebroker.events import EventType
 from activebroker.events.columns.json_text import JsonValue, dumps
 from activebroker.io.postgresql.database import Column, quoted
-from activebroker.io.postgresql.values import FRACTIONS, TEXTS
+from activebroker.io.postgresql.values import FRACTIONS, JSONS, NULL_DOCUMENT, TEXTS
 from activebroker.records import column_names
 from activebroker.records.natives import item_of
 from activebroker.records.shape_schemas import schema_in
@@ -74,9 +74,11 @@ class Query:
         if stored == pa.json_() and arrow == pa.string():  # an export copies the text
             text = f"to_json({self._json(column, None)})::text"
             return f"CASE WHEN num_nulls({name}) = 1 THEN 'null' ELSE {text} END"
+        marks_null = base in JSONS and (self._target.is_json or self._target.keeps_text)
         if not column.is_array:
-            return _json(name, base, arrow, stored)
+            return _document(name, base) if marks_null else _json(name, base, arrow, stored)
         item = _json("item", base, _innermost(arrow), _innermost(stored))
+        item = _document("item", base) if marks_null else item
         if item == _json("item", "", None, None):
             return _json(name, "", None, None)
         # The brackets of any number of dimensions become a template for the items.
@@ -212,6 +214,12 @@ def _json(value: str, base: str, field: pa.DataType | None, stored: pa.DataType 
         text = f"""CASE WHEN {value} >= '0001-01-01' AND isfinite({value})
             THEN rtrim({text}, '"') || '+00:00"' ELSE replace({text}, ' BC', '+00:00 BC') END"""
     return f"coalesce({text}, 'null')"
+
+
+def _document(value: str, base: str) -> str:
+    """A JSON column as JSON text, in which the document `null` differs from SQL's NULL."""
+    return f"""CASE {base}_typeof({value}) WHEN 'null' THEN '{NULL_DOCUMENT.decode()}'
+        ELSE {_json(value, base, None, None)} END"""
 
 
 def _interval(value: str, is_timedelta: bool) -> str:

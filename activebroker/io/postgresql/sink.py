@@ -45,6 +45,7 @@ class Options(database.Options):
     max_refused: Annotated[int, msgspec.Meta(ge=0)] = 100
     base64: str | list[str] = []
     round: bool = True
+    guess: bool = True
     types: dict[str, str] = {}
     parent_seconds: Annotated[float, msgspec.Meta(ge=0, le=3600)] = 5.0
 
@@ -103,7 +104,7 @@ class PostgresSink(Sink):
                 self._database, self._name, *fields, options.types, options.create, options.round
             )
             self._table.fit(context.type)
-            self._table.warn_of_guesses(context.type)
+            self._table.check_guesses(context.type, options.guess)
             self._end()
         return mark
 

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from itertools import chain, groupby
 from typing import Any
 
+import psycopg
 import pyarrow as pa
 import pyarrow.csv
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, shortened
 from activebroker.events import Batch, EventType
 from activebroker.events.columns.json_text import dumps
+from activebroker.events.columns.nested import ListOf
 from activebroker.io.postgresql import values
 from activebroker.io.postgresql.database import Column, Database, explaining, quoted
+from activebroker.io.postgresql.rounding import Rounding
+from activebroker.records.natives import item_of
 from activebroker.records.target import Unfit
 
 log = logging.getLogger(__name__)
@@ -50,7 +53,7 @@ class Table:
         self._database, self._name, self._key, self._creates = database, name, key, creates
         self._unwanted, self._base64, self._types = omitted, base64, types if creates else {}
         self._columns: dict[str, Column] = {}
-        self._rounds = rounds
+        self._rounding = Rounding(database, name, rounds)
         self.is_locked = False  # in this transaction
         self.refresh()
         with explaining(f"create the columns of {name}", "Check the option `types`."):
@@ -95,12 +98,19 @@ class Table:
         except (Unfit, InvalidOption) as error:
             raise ConnectorFailed(str(error), cause="invalid") from None
 
-    def warn_of_guesses(self, type: EventType) -> None:
-        """Name the fields that may have lost their meaning in a format such as Delta."""
+    def check_guesses(self, type: EventType, allowed: bool) -> None:
+        """Log or refuse the fields that may have lost their meaning in a format such as Delta."""
         for name, kind in values.fields_of(type).items():
             if name in self._omitted or not (column := self._columns.get(name)):
                 continue
-            if guess := _GUESSES.get((values.type_of_field(kind, type) or "", column.base)):
+            item = kind
+            while column.is_array and isinstance(outer := item_of(item), ListOf):
+                item = outer.item
+            if guess := _GUESSES.get((values.type_of_field(item, type) or "", column.base)):
+                if not allowed:
+                    text = f"The column {name!r} of {self._name} would take {guess}."
+                    remedy = "To store them so, give the sink guess=true."
+                    raise ConnectorFailed(f"{text} {remedy}", cause="invalid")
                 log.warning("The column %r of %s takes %s.", name, self._name, guess)
 
     def _lacks(self, name: str) -> bool:
@@ -126,13 +136,20 @@ class Table:
 
     def arrays(self, batch: Batch) -> pa.RecordBatch | None:
         """The events by columns, unless some need a look of their own."""
-        if batch.tombstones is None and self._rounds:
-            with suppress(Exception):  # `rows` tells which event is the cause
-                arrays = values.arrays_of(batch, self._columns, self._omitted)
-                needed = [*self._key, *(name for name in arrays if self._columns[name].not_null)]
-                if not any(arrays[name].null_count for name in needed):
-                    return pa.record_batch(arrays)
-        return None
+        if batch.tombstones is not None:
+            return None
+        columns, rounding = self._columns, self._rounding
+        try:
+            arrays = values.arrays_of(batch, columns, self._omitted, rounding.check_values)
+            needed = [*self._key, *(name for name in arrays if columns[name].not_null)]
+            if any(arrays[name].null_count for name in needed):
+                return None
+            is_kept = all(rounding.keeps(array, columns[name]) for name, array in arrays.items())
+            return pa.record_batch(arrays) if is_kept else None
+        except psycopg.Error:
+            raise
+        except Exception:  # noqa: BLE001 - `rows` tells which event is the cause
+            return None
 
     def copy(self, arrays: pa.RecordBatch) -> None:
         query = f"COPY {self._name} ({quoted(*arrays.schema.names)}) FROM STDIN (FORMAT csv)"
@@ -176,12 +193,8 @@ class Table:
         }
         if not row:
             raise Unfit("It has no value for any column.")
-        for name, text in () if self._rounds else row.items():
-            column = self._columns[name]
-            if text and (
-                values.is_rounded(text, column) or values.is_rounded_epoch(record[name], column)
-            ):
-                raise Unfit(f"{column.type} would round the field {name!r}: widen the column.")
+        for name, text in row.items():
+            self._rounding.check(record[name], text, self._columns[name])
         return row
 
     def write(self, rows: Sequence[Any]) -> None:

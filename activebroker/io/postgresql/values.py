@@ -5,11 +5,10 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from fractions import Fraction
 from types import NoneType, SimpleNamespace
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -24,20 +23,24 @@ from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.json_text import JsonValue, dumps, loads
 from activebroker.events.columns.kinds import KIND, Kind
 from activebroker.events.columns.scalars import Bool, Dated, Float, Int, Str
-from activebroker.events.columns.temporal import NUMBER, timestamp_of_number
+from activebroker.events.columns.temporal import timestamp_of_number
 from activebroker.events.columns.values import Either
 from activebroker.events.match import Match
 from activebroker.io.postgresql.cells import fit_cells
 from activebroker.io.postgresql.database import Column
 from activebroker.records.encoders import each_content, json_messages
 from activebroker.records.nanoseconds import TOO_FINE, exact
-from activebroker.records.natives import fits_float, item_of
+from activebroker.records.natives import item_of
 from activebroker.records.plain import WITH_FLOATS, output_keys, plain
 from activebroker.records.target import Unfit, target_of
 from activebroker.records.verbatim import with_digits
 
 JSONS, TIMES = ("json", "jsonb"), ("date", "timestamp", "timestamptz")
 FRACTIONS, TEXTS = ("float4", "float8", "numeric"), ("text", "varchar", "bpchar", "enum", "uuid")
+# The source's spelling of the JSON document `null`. To every parser it is the same as SQL's NULL;
+# the sink tells them apart by the white space, as long as the row keeps its text.
+NULL_DOCUMENT = b"\t \tnull \t"
+Check = Callable[[list[Any], Column], None]  # gets the values that are converted one by one
 _OFFSET = re.compile(r"[\d-]+[T ][\d:.]+ ?[+-]\d")
 _NAIVE = re.compile(r"^ *\d{4}[-/.]?\d\d?[-/.]?\d\d?([Tt ][\d:.]+)? *$")
 # The strings of which a type would drop a part, and that part.
@@ -105,7 +108,13 @@ def records_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> l
     """The values of each event by their columns, or the error that tells why it has none."""
     target = target_of(batch.type)
     if target.is_json or target.keeps_text or target.keeps_cells:
-        rows = [e if isinstance(e, Exception) else with_digits(e) for e in json_messages(batch)]
+        texts = json_messages(batch)
+        rows = [e if isinstance(e, Exception) else with_digits(e) for e in texts]
+        if documents := {name for name, column in columns.items() if column.base in JSONS}:
+            for text, row in zip(texts, rows, strict=True):
+                if isinstance(text, bytes) and NULL_DOCUMENT in text and isinstance(row, dict):
+                    marked = loads(text.replace(NULL_DOCUMENT, b"0"))
+                    row |= {n: _with_nulls(row[n], marked[n]) for n in documents & row.keys()}
         if target.keeps_cells:
             fit_cells(batch, rows, columns, omitted)
         return rows
@@ -118,6 +127,13 @@ def records_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> l
                 if isinstance(record, dict):
                     record[key] = value
     return records
+
+
+def _with_nulls(value: Any, marked: Any) -> Any:
+    """A value with the document `null` for each None that is not None in `marked`."""
+    if type(value) is list:
+        return list(map(_with_nulls, value, marked))
+    return msgspec.Raw(b"null") if value is None and marked is not None else value
 
 
 def _documents(texts: pa.Array) -> list[Any]:
@@ -150,7 +166,7 @@ def text_of(value: Any, column: Column, is_base64: bool = False) -> str | None:
             value = value.value
         elif is_base64 and column.base == "bytea":
             value = _decoded(value)
-        text = None if value is None else _text(value, column.base, column.is_array)
+        text = None if value is None else _text(value, column.base, column.is_array, column.members)
         if text and b"\0" in text.encode():
             raise Unfit("PostgreSQL's text cannot hold NUL; remove it, or use bytes")
     except (Unfit, ValueError, OverflowError, RecursionError) as error:
@@ -158,34 +174,7 @@ def text_of(value: Any, column: Column, is_base64: bool = False) -> str | None:
     return text
 
 
-def is_rounded(text: str, column: Column) -> bool:
-    """Whether a column lacks room for the digits of an input text, or of its items."""
-    base, declared = column.base, re.search(r"(-?\d+)\)", column.built_in or "")
-    if base.startswith(("time", "interval")):
-        return bool(re.search(rf"\.\d{{{declared[1] if declared else 6}}}0*[1-9]", text))
-    numbers = (Decimal(found[0]) for found in NUMBER.finditer(text))
-    if base in ("float4", "float8"):
-        return not all(fits_float(number, is_single=base == "float4") for number in numbers)
-    if base == "money" or (base == "numeric" and declared):
-        unit = Fraction(10) ** -int(declared[1] if declared else 2)
-        return any(Fraction(number) % unit for number in numbers)
-    return False
-
-
-def is_rounded_epoch(value: Any, column: Column) -> bool:
-    """Whether an epoch number, or one in a list, has digits that its input text lacks."""
-    if not column.base.startswith("timestamp"):
-        return False
-    if type(value) in (list, tuple):
-        return any(is_rounded_epoch(item, column) for item in value)
-    if type(value) not in (int, float, msgspec.Raw):
-        return False
-    # In any unit, the microsecond is the 15th digit until 2001, and the 16th since.
-    number = Decimal(dumps(value).decode())
-    return any(number.as_tuple().digits[15 if number.adjusted() % 3 == 2 else 16 :])
-
-
-def _text(value: Any, base: str, is_array: bool) -> str:
+def _text(value: Any, base: str, is_array: bool, members: Sequence[Column]) -> str:
     if base in JSONS and not is_array:
         return _json(value)
     if isinstance(value, np.ndarray | np.generic):
@@ -199,9 +188,11 @@ def _text(value: Any, base: str, is_array: bool) -> str:
         items = list(value) if type(value) in (list, tuple) else plain(value, WITH_FLOATS | {bytes})
         if isinstance(items, list):
             delimiter = ";" if base == "box" else ","
-            return "{" + delimiter.join(_item(item, base) for item in items) + "}"
+            return "{" + delimiter.join(_item(item, base, members) for item in items) + "}"
     elif base == "bytea":
         return _bytea(value)
+    elif members and isinstance(fields := plain(value, WITH_FLOATS | {bytes}), dict):
+        return _composite(fields, members)
     if base == "hstore" and isinstance(value, Mapping):
         return ",".join(f"{_item(k, 'text')}=>{_item(v, 'text')}" for k, v in value.items())
     if not isinstance(text := plain(value), str):
@@ -251,25 +242,45 @@ def _decoded(value: Any) -> Any:
     return base64.b64decode(value, validate=True) if isinstance(value, str) else value
 
 
-def _item(value: Any, base: str) -> str:
+def _item(value: Any, base: str, members: Sequence[Column] = ()) -> str:
     if value is None or (type(value) in (list, tuple) and base not in JSONS):
-        return "NULL" if value is None else _text(value, base, True)
-    return '"' + _text(value, base, False).replace("\\", "\\\\").replace('"', '\\"') + '"'
+        return "NULL" if value is None else _text(value, base, True, members)
+    return _quoted(_text(value, base, False, members))
 
 
-def arrays_of(batch: Batch, columns: dict[str, Column], omitted: set[str]) -> dict[str, pa.Array]:
+def _composite(fields: dict[str, Any], members: Sequence[Column]) -> str:
+    for name in fields.keys() - {member.name for member in members}:
+        if fields[name] is not None:
+            raise Unfit(f"the type has no attribute {name[:100]!r}")
+    texts = (text_of(fields.get(member.name), member) for member in members)
+    return "(" + ",".join("" if text is None else _quoted(text) for text in texts) + ")"
+
+
+def _quoted(text: str) -> str:
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def arrays_of(
+    batch: Batch, columns: dict[str, Column], omitted: set[str], check: Check
+) -> dict[str, pa.Array]:
     """What Arrow writes to CSV as the columns' input. Raises if an event needs its own look."""
     by_columns = not (batch.type.is_dict or target_of(batch.type).has_twins)
     if (fields := fields_of(batch.type)) and by_columns:
         arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
-        return {n: _of_array(k, array, columns[n]) for (n, k), array in arrays if n not in omitted}
+        return {
+            n: _of_array(k, array, columns[n], check)
+            for (n, k), array in arrays
+            if n not in omitted
+        }
     if len({*map(len, records := records_of(batch, columns, omitted))}) > 1:
         raise Unfit("the events have different fields")
     names = records[0].keys() - omitted
-    return {name: _of_list([each[name] for each in records], columns[name]) for name in names}
+    return {
+        name: _of_list([each[name] for each in records], columns[name], check) for name in names
+    }
 
 
-def _of_array(kind: Kind, array: pa.Array, column: Column) -> pa.Array:
+def _of_array(kind: Kind, array: pa.Array, column: Column, check: Check) -> pa.Array:
     item, base = type(item_of(kind)), column.base
     if issubclass(item, Dated) and base in TIMES:
         if pa.types.is_date(array.type) and base != "timestamptz":
@@ -281,10 +292,10 @@ def _of_array(kind: Kind, array: pa.Array, column: Column) -> pa.Array:
         return array
     if item is Str and base in TEXTS and not _has_nul(array):
         return array
-    return _of_list(_documents(array) if item is JsonValue else kind.decode(array), column)
+    return _of_list(_documents(array) if item is JsonValue else kind.decode(array), column, check)
 
 
-def _of_list(items: list[Any], column: Column) -> pa.Array:
+def _of_list(items: list[Any], column: Column, check: Check) -> pa.Array:
     classes, base = {*map(type, items)} - {NoneType}, column.base
     if classes in ({int}, {bool}) and base not in TIMES:
         return pa.array(items)
@@ -295,6 +306,7 @@ def _of_list(items: list[Any], column: Column) -> pa.Array:
         return (
             texts if base in TEXTS else pc.replace_substring_regex(texts, _NAIVE.pattern, r"\0 UTC")
         )
+    check(items, column)
     return pa.array([text_of(value, column) for value in items], pa.string())
 
 
