@@ -7,10 +7,14 @@ store, the task reads the range there.
 Spark stores the end of each micro-batch, and never the start of the first: it asks for that again
 whenever it needs it, also after a restart, when "earliest" and "latest" are other positions. So
 each stored offset also has the `origin` of the query, and the first micro-batch starts there.
+
+A log that was replaced has the same positions. So an offset also has a `checksum` of the header of
+the event at the position `checked`, which the log must still have there.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -161,7 +165,12 @@ class StreamReader(_Reader, DataSourceStreamReader, SupportsTriggerAvailableNow)
         if isinstance(limit, ReadMaxRows):
             end = min(end, begin + limit.max_rows)
         if start.get("initial"):
-            return {"version": VERSION, "origin": begin, "position": end}
+            start = {"version": VERSION, "origin": begin}
+        if end > begin:
+            checksum = self._checksum(end - 1)
+            self._verify(start)
+            if checksum is not None:
+                start = {**start, "checked": end - 1, "checksum": checksum}
         return {**start, "position": end}
 
     def reportLatestOffset(self) -> Offset:
@@ -171,12 +180,36 @@ class StreamReader(_Reader, DataSourceStreamReader, SupportsTriggerAvailableNow)
         stop = _position(end)
         if self._info is None:  # a restarted query first repeats a micro-batch
             self._look()
+        self._verify(end)
         return self._split(
             self._origin(start, end) if start.get("initial") else _position(start), stop
         )
 
     def stop(self) -> None:
         self._open.close()
+
+    def _verify(self, offset: Offset) -> None:
+        """Raises NotInLog if the offset is of another log."""
+        at = offset.get("checked")
+        if at is not None and self._checksum(at) not in (None, offset["checksum"]):
+            raise NotInLog(
+                f"The log of channel {self._options.path!r} was replaced: it has another event at "
+                f"position {at:,} than the query has read. Begin with a new checkpoint.",
+                self._logged.start,
+            )
+
+    def _checksum(self, at: int) -> int | None:
+        """The checksum of an event's header; None if the log does not have the event."""
+        if at not in self._logged:
+            return None
+        timeout = self._options.timeout
+        try:
+            with self._channel.subscribe(since=at, until=at + 1, timeout=timeout) as events:
+                for batch in events.batches():
+                    return zlib.crc32(f"{batch.first_seq} {batch.times[0]}".encode())
+        except NotInLog:  # retention has just deleted it
+            pass
+        return None
 
     def _origin(self, initial: Offset, end: Offset) -> int:
         """Where the first micro-batch started when it was planned. Raises NotInLog."""

@@ -238,3 +238,17 @@ def test_what_cannot_be_is_refused_with_what_to_do(scene: Scene) -> None:
             scene.source(**options).schema()
     with pytest.raises(InvalidOption, match="'append'"):
         scene.source(path="trades").writer(None, overwrite=True)
+
+
+def test_a_query_notices_another_log(scene: Scene) -> None:
+    for name, count in ("trades", 2), ("others", 4):
+        publish(scene.logged(name), *map(Trade, range(count)))
+    reader = stream_reader(scene)
+    end = reader.latestOffset(reader.initialOffset(), reader.getDefaultReadLimit())
+    reader.stop()
+    source = scene.source(path="others")
+    reader = source.streamReader(source.schema())
+    with pytest.raises(NotInLog, match="was replaced"):
+        reader.latestOffset(end, reader.getDefaultReadLimit())
+    with pytest.raises(NotInLog, match="was replaced"):
+        first_batch(reader, end)
