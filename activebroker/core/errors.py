@@ -80,6 +80,7 @@ class Cause(StrEnum):
     FILTER_REPAIRED = "filter_repaired"  # new code has repeated events whose results had left
     STATE_UNSAVED = "state_unsaved"  # the filter continues without a state that it could not save
     SINK_ENDED = "sink_ended"  # its source has continued for other consumers
+    SWITCHED = "switched"  # the two channels of a switch do not meet at one event
     SEVERAL = "several"  # gaps with different causes were merged
     # Requests that are never carried out
     IS_LOG = "is_log"

@@ -8,7 +8,7 @@ from msgspec import structs
 
 from activebroker.directory.engine.context import Done
 from activebroker.node.dataplane.flow.inlet import Inlet
-from activebroker.node.dataplane.flow.subscription_switch import Switch
+from activebroker.node.dataplane.flow.subscription_switch import Switch, above
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.effects import SwitchSubscription
@@ -23,7 +23,7 @@ from activebroker.protocol.orders import (
     SendMarks,
     SwitchOrder,
 )
-from activebroker.protocol.specs import NOWHERE
+from activebroker.protocol.specs import NOWHERE, Offsets, later
 
 # Bytes of credit that are given in advance. Marks come after events, and a consumer that waits for
 # its switch takes none.
@@ -60,8 +60,8 @@ class Switches:
             case OpenGate(id):
                 stage = self._plane.stages.get(id)
                 done(stage and stage.marks.open(stage.checkpointer.inputs), None)
-            case EndSwitch(commit):
-                done(self._end(commit), None)
+            case EndSwitch(commit, floor):
+                done(self._end(commit, floor), None)
             case AdmitSupplier(id, supplier):
                 if (inlet := self._plane.inlets.get(id)) is not None:
                     inlet.absent -= {supplier}
@@ -89,7 +89,7 @@ class Switches:
             self.go_on()
 
     def _begin(self, switch: Switch, absent: tuple[str, ...], channel: str) -> bool:
-        self._end(commit=False)
+        self._end(commit=False, floor={})
         plane = self._plane
         if (
             switch.old not in plane.inlets
@@ -99,6 +99,7 @@ class Switches:
             return False
         self._inlets.open(InletOpened(switch.new, channel=channel))
         plane.inlets[switch.new].absent |= set(absent)
+        plane.inlets[switch.new].floor = plane.inlets[switch.old].floor
         self._switch, self._ready = switch, False
         for inlet in self._both(switch):
             inlet.switch = switch
@@ -115,7 +116,7 @@ class Switches:
             return outlet.offsets.get(outlet.supplier, NOWHERE)[1]
         return None
 
-    def _end(self, commit: bool) -> bool:
+    def _end(self, commit: bool, floor: Offsets) -> bool:
         switch, self._switch, self._awaited = self._switch, None, None
         if switch is None:
             return False
@@ -126,7 +127,17 @@ class Switches:
         self._inlets.close(goes)
         if commit:
             self._context.effects.append(SwitchSubscription(switch.old, switch.new))
-        self._context.effects += switch.release(stays)
+        held = switch.release(stays)
+        if commit and floor:
+            inlet = self._plane.inlets[stays]
+            inlet.floor = later(inlet.floor, floor)
+            for batch, (name, stream) in zip(held, switch.streams, strict=True):
+                if (new := above(batch, stream, floor.get(name))) is None:
+                    self._inlets.consumed(stays, batch.flow, batch.nbytes)
+                else:
+                    self._context.effects.append(new)
+        else:
+            self._context.effects += held
         return commit
 
     def _both(self, switch: Switch) -> list[Inlet]:

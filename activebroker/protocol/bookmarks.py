@@ -21,6 +21,7 @@ class Bookmark(msgspec.Struct, frozen=True):
     began: Count = 0  # the number at which it was first made; 0 if that is not known
     unfinished: tuple[str, ...] = ()  # suppliers that had ended, with events still on their way
     in_doubt: bool = False  # it was interrupted while it resumed
+    floor: Offsets = {}  # see `EndSwitch`
 
 
 class SubscriptionBegan(Message, frozen=True):

@@ -414,6 +414,7 @@ class EndSwitch(Request, frozen=True):
     """Continue with the new inlet, or with the old one. The answer is whether it is the new one."""
 
     commit: bool
+    floor: Offsets = {}  # the new inlet drops what is made of the events before these
 
 
 class AdmitSupplier(Request, frozen=True):

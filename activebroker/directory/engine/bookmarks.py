@@ -148,6 +148,13 @@ def supplier_returned(context: Context, root: Root, name: str, seq: int, idle: f
     """A supplier continues at `seq`, and has published nothing for `idle` seconds. Subscribers
     that came while it was cut off lack what it published until it noticed that."""
     served, published = root.absent.get(name, {}), context.now - idle
+    for channel in context.graph.subtree(root):
+        for inlet in channel.inlets.values():
+            is_unserved = inlet.subscriber not in served and inlet.since < published
+            if inlet.floor is not None and is_unserved:
+                stream, first = inlet.floor.get(name, NOWHERE)
+                first *= stream == root.repeated.get(name, NOWHERE)[0]
+                gaps.report(context, channel, Cause.SUPPLIER_AWAY, name, first, seq - 1, only=inlet)
     for channel in (each for each in context.graph.subtree(root) if each.sequenced):
         for child in context.graph.children(channel):
             if child.name not in served and child.recovery.derived_at < published:
@@ -157,7 +164,7 @@ def supplier_returned(context: Context, root: Root, name: str, seq: int, idle: f
                 at = channel.subscribers.get(inlet.subscriber, {}).get(name)
                 if at is not None and channel.recovers:
                     _skipped(context, channel, inlet, {name: at})
-            elif inlet.subscriber not in served and inlet.since < published:
+            elif inlet.floor is None and inlet.subscriber not in served and inlet.since < published:
                 gaps.report(context, channel, Cause.SUPPLIER_AWAY, name, 0, seq - 1, only=inlet)
 
 

@@ -51,12 +51,12 @@ def await_repetition(
     for name in (yield from device_filters.repeating(context, channel)):
         return _held_up(name, DEVICE)
     steps, until = dict(_affected(context, channel, new)), context.now + patience
-    lags = yield from _lags(context, steps)
+    lags = yield from lags_of(context, steps)
     for step in dict.fromkeys(each.step for each in lags):
         if not (yield from pushdown.flush(step, until, backlogs=True, resent=True)):
             cause = Cause.HELD_UP if context.now < until else Cause.TIMEOUT
             return Failure(cause, f"{STAYS}: the recovered filter of {step.whole.name!r} {LATE}")
-    lags = (yield from _lags(context, steps)) if lags else []
+    lags = (yield from lags_of(context, steps)) if lags else []
     roots = upstream(channel) if lags else []
     positions = source_positions(context, roots)
     lost: dict[str, None] = {}
@@ -101,7 +101,7 @@ def _affected(context: Context, channel: Derived, new: Envelope) -> Iterator[tup
         yield from ((e, p) for e, p in prefixes.items() if e.recovery.fenced and e.recovers)
 
 
-def _lags(context: Context, steps: dict[Derived, str]) -> Change[list[Lag]]:
+def lags_of(context: Context, steps: dict[Derived, str]) -> Change[list[Lag]]:
     asked = [
         (step, stage)
         for step in steps

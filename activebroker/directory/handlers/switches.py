@@ -23,7 +23,8 @@ from activebroker.directory.engine.changes import Ask, Attempt, AwaitStored, Cal
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers import offers
-from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Made, Root
+from activebroker.directory.handlers.switch_floors import Floors, lineage
+from activebroker.directory.model.channels import Derived, Inlet, Junction, Made, Root
 from activebroker.directory.model.names import channel_named, merges_above
 from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.rights import restricted, right_of
@@ -77,28 +78,33 @@ class _Switch:
         self._old = channel_named(context.graph, body.channel)
         self._new = channel_named(context.graph, body.to)
         self._interest, self._right = restricted(right_of(context.invited, body.node), self._new)
-        self._filters = list(dict.fromkeys([*_lineage(self._old), *_lineage(self._new)]))
+        self._filters = list(dict.fromkeys([*lineage(self._old), *lineage(self._new)]))
         self._marking: set[str | None] = set()  # the suppliers whose marks will come
 
     def carry_out(self, placement: SupplierPlacement) -> Change[dict[str, int]]:
         self._check()
         yield from self._connect_both_ways(placement)
         body = self._body
+        old = self._old.inlets[body.inlet]
+        floors = Floors(self._context, self._old, self._new, old, body.patience)
         try:
-            at = yield from self._prepare()
-            (switched,) = yield from Attempt[bool]([(body.node, EndSwitch(commit=True))])
+            at = yield from self._prepare(floors)
+            (switched,) = yield from Attempt[bool]([(body.node, EndSwitch(True, floors.offsets))])
             if switched is False:  # an order that is not answered yet will be carried out
                 self._go_on_unless("it has ended, or the new channel has")
         except ActiveBrokerError:
             self._context.ask(body.node, EndSwitch(commit=False))
             yield from self._wiring.remove_inlet(self._new, body.new_inlet)
             raise
+        if (new := self._new.inlets.get(body.new_inlet)) is not None:
+            new.since, new.floor = old.since, later(old.floor or {}, floors.offsets)
+            floors.report(new, at)
         yield from self._wiring.remove_inlet(self._old, body.inlet)
         return at
 
     def _connect_both_ways(self, placement: SupplierPlacement) -> Change[None]:
         """A supplier whose offer concerns only one way has to send marks along both."""
-        root, old, new = self._old.root, _lineage(self._old)[:1], _lineage(self._new)[:1]
+        root, old, new = self._old.root, lineage(self._old)[:1], lineage(self._new)[:1]
         heads: list[Inlet | Derived] = [*old, *new]
         if not old:
             heads.append(self._old.inlets[self._body.inlet])
@@ -152,7 +158,7 @@ class _Switch:
                 cause=Cause.PROCESS_LOST,
             )
 
-    def _prepare(self) -> Change[dict[str, int]]:
+    def _prepare(self, floors: Floors) -> Change[dict[str, int]]:
         body, new = self._body, self._new
         incarnation = self._old.inlets[body.inlet].incarnation
         present = {each.supplier for each in new.root.outlets.values()}
@@ -170,7 +176,11 @@ class _Switch:
         )
         yield from self._wiring.connect(new)
         self._go_on_unless("")
+        yield from floors.before_marks()
+        self._go_on_unless("")
         at = yield from self._mark()
+        yield from floors.after_marks(at, absent)
+        self._go_on_unless("")
         if isinstance(new, Derived) and new.definition.gated:
             gates: Calls = [(each.node, OpenGate(each.id)) for each in new.stages.values()]
             began = yield from Attempt[Offsets](gates)
@@ -229,7 +239,3 @@ class _Switch:
                 )
         if failure:
             raise SwitchFailed(f"{stays}: {failure}.", cause=cause)
-
-
-def _lineage(channel: Channel) -> list[Derived]:
-    return [*_lineage(channel.parent), channel] if isinstance(channel, Derived) else []

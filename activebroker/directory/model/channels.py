@@ -64,6 +64,7 @@ class Inlet:
     recovers: bool = False  # if its node is lost, what it feeds restarts elsewhere
     log: Since | None = None  # where in the channel's log it begins
     absent: tuple[str, ...] = ()  # suppliers lost before its subscription switched here
+    floor: Offsets | None = None  # if it has switched here; see `handlers/switch_floors.py`
     incarnation: int = 0  # of a subscription's process
     had: Offsets = field(default_factory=dict)  # what a subscription that is made again has
     own_right: str = ""  # of a subscription

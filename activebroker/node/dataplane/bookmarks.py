@@ -56,6 +56,7 @@ class Bookmarks:
     def opened(self, inlet: Inlet) -> None:
         if (bookmark := self.before.get(inlet.id)) is not None:
             self._positions[inlet.id], inlet.on_hold = _Position(bookmark, is_current=False), True
+            inlet.floor = bookmark.floor
 
     def extended(self, whole: Inlet, part: Inlet) -> None:
         """A subscription across channels has a further one, perhaps from its absence."""
@@ -144,6 +145,7 @@ class Bookmarks:
                 offsets=later(old.offsets, inlet.received),
                 unfinished=(*old.unfinished, *unfinished),
                 in_doubt=old.in_doubt or position.in_doubt,
+                floor=inlet.floor,
             )
         return found
 

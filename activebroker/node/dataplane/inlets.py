@@ -29,6 +29,7 @@ from activebroker.node.dataplane.flow.shared_batch import (
     positions_of,
     shares_of,
 )
+from activebroker.node.dataplane.flow.subscription_switch import above
 from activebroker.node.dataplane.plane import (
     Arrival,
     InputBegan,
@@ -418,12 +419,16 @@ class Inlets:
             batch = Deliver(inlet.id, flow.id, events, item.nbytes, item.certain, item.positions)
             flow.unpaid += batch.nbytes
             inlet.totals.delivered_events += events.num_rows
-            if events.supplier in inlet.absent:  # an end hook made it of events before the switch
+            name, stream = item.batch.supplier, item.upto[0]
+            new = above(batch, stream, inlet.floor.get(name)) if inlet.floor else batch
+            if new is None or events.supplier in inlet.absent:  # made of events before a switch
                 self.consumed(inlet.id, flow.id, batch.nbytes)
             elif switch is None:
-                self._context.effects.append(batch)
-            elif (now := switch.take(batch)) is not None:
+                self._context.effects.append(new)
+            elif (now := switch.take(new)) is not None:
                 self._context.effects += now
+                if inlet.id == switch.new:
+                    switch.streams.append((name, stream))
             else:
                 self.consumed(inlet.id, flow.id, batch.nbytes)
         elif isinstance(item, Mark) and switch and item.switch == switch.id and item.supplier:

@@ -166,7 +166,10 @@ class StreamReceiver:
                 drafts.passed.append(((fold, None), upto, len(rows), share.nbytes))
                 receipt.passed.append((flow_id, fold.outlet, upto))
             elif inlet is not None and (
-                (inlet.passing == flow_id and not (inlet.error or inlet.switch or inlet.absent))
+                (
+                    inlet.passing == flow_id
+                    and not (inlet.error or inlet.switch or inlet.absent or inlet.floor)
+                )
                 or _passes(inlet, flow_id, whole)
             ):
                 inlet.totals.delivered_events += len(rows)

@@ -79,7 +79,6 @@ class Excuse(StrEnum):
     CUT = "events: the last of a supplier that has died"
     STATE_LOST = "events: in the filters of a fabric that restarts without data"
     AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
-    REPEATED = "events: sent again, and reach a subscription by a new way"
     DROPPED = "events: dropped by a full spool after a lost node had sent them"
     STOP_REPORTED = "reported: the gap of a stopped filter"
     AHEAD = "events: a lost consumer was ahead of a keyed state"

@@ -66,12 +66,9 @@ class Losses:
         return excuse is not None and not origin.is_last
 
     def gaps(self, reader: Reader, own: Publisher) -> int:
-        """How many runs of events a subscription may lack untold: it has switched while their
-        supplier was away, or has lost its filter there."""
-        if reader.consumer is None:
-            return 0
-        is_unmarked = reader.has_switched and own.host in self._world.deaths
-        return is_unmarked + self.has_lost_filter(reader, own)
+        """How many runs of events a subscription may lack untold: it has lost its filter at their
+        supplier."""
+        return int(reader.consumer is not None and self.has_lost_filter(reader, own))
 
     def has_lost_filter(self, reader: Reader, own: Publisher) -> bool:
         """Whether a narrow subscriber's filter ran at a supplier that has lost the fabric."""
@@ -83,19 +80,9 @@ class Losses:
         return own.host in self._world.deaths if own.host else bool(self._world.deaths)
 
     def may_repeat(self, reader: Reader, own: Publisher) -> bool:
-        """A subscription that has switched does not know the earlier offsets of a source, nor the
-        numbers of batches. One that rejoins a root does not know those numbers either, nor does a
-        filter at a supplier that has lost the fabric. A switch may also repeat the events
-        of a supplier that was lost together with a filter."""
-        deaths = self._world.deaths
-        is_unmarked = bool(reader.depth) and own.host in deaths and len(deaths) > 1
-        has_rejoined = reader.consumer and reader.consumer.gaps and reader.reads_root
-        has_rejoined = has_rejoined or self.has_lost_filter(reader, own)
-        has_rejoined = has_rejoined or self.excuse(own) is Excuse.AT_SUPPLIER
-        may = (reader.has_switched and (own.supplier is None or is_unmarked)) or (
-            has_rejoined and own.name == BATCHES
-        )
-        return self.allowance.use(Excuse.REPEATED if may else None)
+        """A filter at a supplier that has lost the fabric does not know the numbers of batches."""
+        is_lost = self.has_lost_filter(reader, own) or self.excuse(own) is Excuse.AT_SUPPLIER
+        return self.allowance.use(Excuse.AT_SUPPLIER if is_lost and own.name == BATCHES else None)
 
     def may_refuse_flush(self, own: Publisher, host: Host, error: ActiveBrokerError) -> bool:
         if not isinstance(error, FilterStopped | LogUnavailable):

@@ -217,7 +217,9 @@ class Checker:
         if (wrong := compare(seen, expected, first, is_complete)) is None:
             return None
         own = self._origins((due or got)[0].trace)[0].publisher
-        if len(set(got)) < len(got) and losses.may_repeat(reader, own):
+        again = [row for row, count in Counter(got).items() if count > 1]
+        is_reported = all(self._was_repeated(reader, row) for row in again)
+        if again and (is_reported or losses.may_repeat(reader, own)):
             return self._lane(reader, list(dict.fromkeys(got)), due)
         letters = {trace for traces in self._chain.letters.values() for trace in traces}
         once = [
@@ -255,6 +257,12 @@ class Checker:
             if lacking := {row.trace for row in parts if self._is_certain(reader, row)} - came:
                 yield f"missing: {sorted(lacking)} are in no result"
 
+    def _was_repeated(self, reader: Reader, row: Row) -> bool:
+        """Whether a subscription was told that its switch may have repeated a row."""
+        told = reader.consumer.intake.gaps if reader.consumer else []
+        seq = self._publishers.seq_of(self._origins(row.trace)[0]) or 0
+        return is_told((e for e in told if e.cause == Cause.SWITCHED), row.supplier, seq, True)
+
     def _was_missed(self, reader: Reader, row: Row) -> bool:
         """Whether a subscription was told that it may have missed a row during an absence."""
         if (consumer := reader.consumer) is None:
@@ -264,6 +272,8 @@ class Checker:
             if gap.cause == Cause.CONSUMER_AWAY:
                 has_restarted = bool(own.spooled and consumer.gaps) and self._losses.was_away(own)
                 may = has_restarted or self._losses.allowance.gaps(consumer, own.name) > 0
+            elif gap.cause == Cause.SWITCHED:
+                may = not gap.repeated and self._losses.was_away(own)
             else:
                 may = gap.cause == Cause.SUPPLIER_AWAY and own.host in self._world.deaths
             is_named = gap.supplier in ("", row.supplier, own.name) and not origin.is_last

@@ -73,7 +73,6 @@ class Reader:
     consumer: Consumer | None = None
     narrow: Narrow | None = None
     has_unsubscribed: bool = False
-    has_switched: bool = False
     fields: projection.Projection = None
     whole_from: float = math.inf  # the number of the first batch after a switch
     _before_last: int = 0  # so many batches are known to have none of the last events
@@ -275,7 +274,7 @@ class Readers:
         def switched() -> None:
             host.intakes[inlet] = host.intakes.pop(consumer.inlet, consumer.intake)
             consumer.channel, consumer.inlet = chain.channels[new], inlet
-            reader.has_switched, consumer.interest = True, EVERYTHING
+            consumer.interest = EVERYTHING
             reader.whole_from = min(reader.whole_from, len(reader.batches()))
             self._programs.took_effect(Feature.SWITCH)
 

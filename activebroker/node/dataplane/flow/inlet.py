@@ -38,6 +38,7 @@ HOLD = -2  # in place of a flow that others follow, while a subscription resumes
 Item = Chunk | StreamEnded | Mark | FlowEnded
 _COUNTED = Chunk, StreamEnded  # the items that have offsets
 _EMPTY: frozenset[Any] = frozenset()  # shared, so that it stays in the CPU's cache
+_NO_FLOOR: Offsets = {}  # likewise
 
 
 @dataclass(slots=True)
@@ -71,7 +72,17 @@ class Inlet:
     continue."""
 
     # What each shared row touches lies together, for the CPU's cache.
-    __slots__ = ("__dict__", "absent", "error", "flows", "passing", "received", "switch", "totals")
+    __slots__ = (
+        "__dict__",
+        "absent",
+        "error",
+        "floor",
+        "flows",
+        "passing",
+        "received",
+        "switch",
+        "totals",
+    )
 
     def __init__(self, id: int) -> None:
         self.id = id
@@ -99,6 +110,7 @@ class Inlet:
         self.advanced_at = 0.0
         self.switch: Switch | None = None  # of its subscription, under way
         self.absent: frozenset[str] = _EMPTY  # suppliers lost before its subscription switched
+        self.floor = _NO_FLOOR  # see `EndSwitch`; it is replaced, never changed
         self.broken: list[InFlow] = []  # until `take_broken`
         self.dropped: list[tuple[InFlow, int]] = []  # until `take_dropped`
         self._ended: set[int] = set()  # flows, for those that follow them and open later
@@ -221,7 +233,7 @@ class Inlet:
     def takes_at_once(self, flow_id: int, chunk: Chunk) -> InFlow | None:
         """The flow, if any rows of a chunk would pass. That is not known of a numbered one."""
         flow = self.flows.get(flow_id)
-        if flow is None or flow.after or not flow.begun:
+        if flow is None or flow.after or not flow.begun or chunk.batch.supplier in self.floor:
             return None
         if flow.repeats:
             had = self.received.get(chunk.batch.supplier, NOWHERE)

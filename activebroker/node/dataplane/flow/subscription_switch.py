@@ -7,7 +7,19 @@ until the directory has decided which of them continues.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from activebroker.node.effects import Deliver
+from activebroker.protocol.numbered import is_numbered
+from activebroker.protocol.specs import Offset
+
+
+def above(batch: Deliver, stream: int, floor: Offset | None) -> Deliver | None:
+    """The part of a batch of this stream that is not below a floor, if there is any."""
+    if floor and (stream == floor[0] or (is_numbered(floor) and is_numbered((stream, 0)))):
+        events = batch.batch.filter(batch.batch.seqs >= floor[1])
+        return replace(batch, batch=events) if events.num_rows else None
+    return batch
 
 
 class Switch:
@@ -19,6 +31,7 @@ class Switch:
         self.new = new
         self.failure = ""  # why the subscription stays with the old channel
         self.marked: dict[int, set[str]] = {old: set(), new: set()}  # suppliers, by inlet
+        self.streams: list[tuple[str, int]] = []  # of the batches that are held of the new inlet
         self._held: dict[int, list[Deliver]] = {old: [], new: []}
 
     def take(self, batch: Deliver) -> list[Deliver] | None:
