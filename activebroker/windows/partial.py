@@ -24,6 +24,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, InvalidFilter, error_line
+from activebroker.core.streams import replay_suffix, supplier_in
 from activebroker.events.columns.generic import annotation_of
 from activebroker.events.paths import ComputedField
 from activebroker.events.small_batch import Ints
@@ -47,6 +48,8 @@ from activebroker.windows.slots import Windows
 from activebroker.windows.stores import GridStore, Rows
 
 OPEN, STATE, CLOSE = range(3)  # in the order within a pane
+# For replayed dead letters, whose pane may be open together with their supplier's own.
+REPLAY_OPEN, REPLAY_CLOSE = OPEN - 1, CLOSE + 1
 HASH = "hash"  # the field by which key groups divide the results for a key function
 _ANNOTATIONS = {"i": int, "f": float, "b": bool, "O": bytes}
 
@@ -126,6 +129,8 @@ class Panes:
         self._binding, self._results, self._names = binding, context.results, current()
         self._grid, self._sessions = binding.grid.panes(), binding.gap is not None
         self._reach = binding.grid.reach
+        self._opening = REPLAY_OPEN if context.is_replay else OPEN
+        self._closing = REPLAY_CLOSE if context.is_replay else CLOSE
         parts = [*binding.parts, *[Part("(extent)", (), Extent(binding.scale))] * self._sessions]
         reducers = [part.reducer for part in parts]
         self._closed: list[Windows] = []
@@ -159,8 +164,8 @@ class Panes:
         opened = slice(int(self._pane is not None), None)
         self._pane = [each[-1].item() for each in (starts, ends, times[lasts], numbers[lasts])]
         at = times[firsts] if self._sessions else starts
-        opens = [starts, np.full(len(at), OPEN), at, ends, times[firsts], numbers[firsts]]
-        closes = [starts, np.full(len(at), CLOSE), ends, ends, ends, numbers[lasts]]
+        opens = [starts, np.full(len(at), self._opening), at, ends, times[firsts], numbers[firsts]]
+        closes = [starts, np.full(len(at), self._closing), ends, ends, ends, numbers[lasts]]
         return [[each[opened] for each in opens], [each[:-1] for each in closes]]
 
     def advance(self, watermark: Time) -> None:
@@ -175,7 +180,7 @@ class Panes:
         assert self._pane is not None
         (start, end, _, number), self._pane = self._pane, None
         self._engine.advance(end)
-        self._send([[np.array([each]) for each in (start, CLOSE, at, end, end, number)]])
+        self._send([[np.array([each]) for each in (start, self._closing, at, end, end, number)]])
 
     def _send(self, marks: list[list[Array]]) -> None:
         """Send marks, and the states of the closed panes. A mark is the start of its pane, its
@@ -277,8 +282,9 @@ class PaneMerger:
                     self._engine.add(rows, lambda i, error: self._results.lose(error, events, i))
         marks = np.flatnonzero(mark != STATE)
         found = (each[marks].tolist() for each in (picked.suppliers(), mark, events.times, until))
-        for supplier, kind, at, end in zip(*found, strict=True):
-            if kind == CLOSE:
+        for name, kind, at, end in zip(*found, strict=True):
+            supplier = name if kind in (OPEN, CLOSE) else name + replay_suffix("")
+            if kind in (CLOSE, REPLAY_CLOSE):
                 self._open.pop(supplier, None)
                 continue
             if supplier in self._open:  # another stream of that name
@@ -318,8 +324,9 @@ class PaneMerger:
         for supplier in list(self._open):
             self._miss(supplier)
 
-    def _miss(self, supplier: str) -> None:
-        start, end = (shown_time(t, self._binding.scale) for t in self._open.pop(supplier))
+    def _miss(self, stream: str) -> None:
+        supplier = supplier_in(stream)
+        start, end = (shown_time(t, self._binding.scale) for t in self._open.pop(stream))
         self._results.report(
             EventRefused(
                 f"Supplier {supplier!r} was lost before it sent its partial results for the time "

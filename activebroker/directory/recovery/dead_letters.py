@@ -18,7 +18,7 @@ from activebroker.directory.model.dead_letter_ledger import SPAN, Ledger, Remain
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
-from activebroker.directory.model.roles import Keeper, Log, Sink
+from activebroker.directory.model.roles import JoinBranch, Keeper, Log, Sink
 from activebroker.directory.model.spools import devices_at, is_at_suppliers
 from activebroker.directory.recovery import stopped_filters
 from activebroker.events import projection_of
@@ -349,5 +349,14 @@ def _has_ended(graph: Graph, channel: Derived, supplier: str) -> bool:
     # It has left before a restart. A filter that saves its instances would have one for it.
     if channel.checkpoint is None or channel.envelope.exact or channel.envelope.shared:
         return False
-    saved = (each.checkpoint for each in (channel, *graph.below(channel)))
-    return not any(each is not None and supplier in each.state for each in saved)
+    return not _is_saved_as_open(graph, channel, supplier)
+
+
+def _is_saved_as_open(graph: Graph, channel: Derived, stream: str) -> bool:
+    """Whether a checkpoint here or below has a stream's instance, or its output without its end."""
+    if (last := channel.checkpoint) is not None:
+        types = [each.type for each in last.saved if each.supplier == stream]
+        if stream in last.state or (types and types[-1] is not None):
+            return True
+    name = channel.prefix + stream if isinstance(channel, JoinBranch) else stream
+    return any(_is_saved_as_open(graph, each, name) for each in graph.children(channel))

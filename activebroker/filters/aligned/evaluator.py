@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused
+from activebroker.core.streams import suffix_of
 from activebroker.events import Batch, Event, build_batch, piecewise, sketch
 from activebroker.events.builder import with_header
 from activebroker.events.small_batch import Ints
@@ -49,7 +50,8 @@ class Evaluator:
         self._events: list[Event] = []
         self._ranks: list[Rank | tuple[Times, Ints]] = []
         operator, inputs = operator_of(payload), inputs_of(payload)
-        context = Context(inputs, payload.output, operator.scale(inputs), self)
+        is_replay = bool(suffix_of(supplier))
+        context = Context(inputs, payload.output, operator.scale(inputs), self, is_replay)
         with payload.namespace.in_use():  # for an evaluation that pickles users' objects itself
             self.evaluation = operator.evaluation(context)
 

@@ -14,6 +14,7 @@ import numpy as np
 from activebroker.core import decoding
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import PayloadRefused
+from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.aligned.aligner import Aligner, Released, Saved
@@ -121,6 +122,8 @@ class AlignedRunner(FilterRunner):
         self._silent = []
         if self._shared:
             self._set_clock(self._lane(SHARED), facts)
+        else:
+            self._finish_replays({name for name, _ in context.spans}, result)
         for item, (name, (stream, _)) in zip(items, context.spans, strict=True):
             self._admit(item, name, stream, result)
         cuts = context.cuts
@@ -246,6 +249,13 @@ class AlignedRunner(FilterRunner):
             lane.consumer.finish(result)
         self._number(lane, result, first)
         self._lanes.pop(name).aligner.close()
+
+    def _finish_replays(self, continuing: set[str], result: RunResult) -> None:
+        """Emit the rest of these suppliers' replayed events, before their own streams advance the
+        time below. The stream of a replay has no end while its supplier is open."""
+        for name, lane in list(self._lanes.items()):
+            if name not in continuing and supplier_in(name) in continuing:
+                self._finish(name, lane, result)
 
     def _number(self, lane: Lane, result: RunResult, first: int) -> None:
         """Give the latest output the numbers of its streams."""

@@ -86,6 +86,7 @@ class Context:
     output: EventType
     scale: TimeScale
     results: Results
+    is_replay: bool = False  # its stream has one supplier's replayed dead letters
 
 
 class Operator(FIFOFilter[Any]):
