@@ -22,6 +22,7 @@ from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.scopes import Scope
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Derived, Made, Relay, Root, inputs_of
+from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log, awaited_broker
 from activebroker.directory.model.streams import suppliers_of
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
@@ -37,6 +38,8 @@ TRIAL = 5.0  # seconds that a suspect is alone at a broker, unless it is cleared
 WAIT, LONGEST_WAIT = 2.0, 30.0
 LOOK_UP = 0.25  # seconds between two looks for such a broker
 ONCE_MORE = 1.0  # seconds until processes that did not answer are asked again
+
+Sent = list[tuple[Outlet, Offsets | None]]  # None: the outlet is lost, or has not answered
 
 
 @dataclass(slots=True)
@@ -169,17 +172,21 @@ class RecoveryScheduler:
         acquitted = set(self._tried_before(node, lost, death))
         self._closed = [each for each in self._closed if each.node != node]
 
-        def note(each: Made) -> Change[None]:
-            stuck, sent = yield from self._stuck(each)
+        reports: dict[Made, Sent] = {}
+
+        def ask(each: Made) -> Change[None]:
+            reports[each] = yield from self._sent_to(each)
+
+        for group in in_groups(lost):  # a silent supplier costs its timeout only once
+            yield Together([ask(each) for each in group])
+        for each in lost:  # parents first: their records tell what they may have passed on
+            stuck, sent = self._stuck(each, reports[each])
             record = self._records.setdefault(each.name, Record())
             record.sent = sent
             if each in acquitted:
                 record.placed, record.excused = None, record.excused + 1
             else:
                 record.died(node, death.at, stuck)
-
-        for group in in_groups(lost):  # a silent supplier costs its timeout only once
-            yield Together([note(each) for each in group])
         filters = [each for each in lost if not each.harmless and each not in acquitted]
         if filters:
             death.blamed += [(self._records[each.name], inputs_of(each)) for each in filters]
@@ -329,9 +336,8 @@ class RecoveryScheduler:
             cause = Cause.NO_CHECKPOINT
         return Unreachable(f"it could not restart elsewhere: {why}", cause=cause)
 
-    def _stuck(self, made: Made) -> Change[tuple[Offsets, Offsets]]:
-        """How far a filter or relay has come, by supplier with events under way to it; and how far
-        it was sent events, where that is known."""
+    def _sent_to(self, made: Made) -> Change[Sent]:
+        """Ask the outlets that feed a filter or relay how far they have sent events."""
         graph = self._graph
         if isinstance(made, Relay):
             feeds = [made.feeder]
@@ -339,15 +345,20 @@ class RecoveryScheduler:
             # An outlet that has ended, as that of a closed supplier, sends its events again too.
             feeds = [each for each in made.parent.left.values() if each.node in self._members]
             feeds += [outlet for outlet, flows in graph.feeds(made) if flows]
-        inputs = inputs_of(made)
         asked = [outlet for outlet in feeds if outlet.node in self._members]
         answers = yield from Attempt[Offsets](
             [(each.node, ReportSent(each.id, made.name)) for each in asked], CANDIDATE_PROBE_TIMEOUT
         )
         sent = dict(zip((each.id for each in asked), answers, strict=True))
+        return [(outlet, sent.get(outlet.id)) for outlet in feeds]
+
+    def _stuck(self, made: Made, sent: Sent) -> tuple[Offsets, Offsets]:
+        """How far a filter or relay has come, by supplier with events under way to it; and how far
+        it was sent events, where that is known."""
+        graph, inputs = self._graph, inputs_of(made)
         stuck: Offsets = {}
-        for outlet in feeds:
-            if (at := sent.get(outlet.id)) is not None:
+        for outlet, at in sent:
+            if at is not None:
                 for supplier, offset in at.items():
                     if offset > (come := inputs.get(supplier, NOWHERE)):
                         stuck[supplier] = come
@@ -369,7 +380,7 @@ class RecoveryScheduler:
         # they cause no second death.
         for supplier in self._cut_off.pop(made.name, ()):
             stuck.setdefault(supplier, inputs.get(supplier, NOWHERE))
-        known: list[Offsets] = [each for each in answers if each is not None]
+        known: list[Offsets] = [at for _, at in sent if at is not None]
         return stuck, reduce(later, known, Offsets())
 
     def _on_trial(self, made: Made, deaths: int) -> list[str]:

@@ -261,7 +261,7 @@ class Play:
         if self._world.era and any(each.declares for each in self._job.links):
             # A new fabric does not know that a declared stream has ended in the one before.
             is_held |= any(each.spooled and each.spooled.closed for each in publishers.all)
-        if {each.root for each in publishers.open} == set(publishers.roots) and not is_held:
+        if {each.root for each in publishers.active} == set(publishers.roots) and not is_held:
             for reader in self._readers.all:
                 while reader.has_stayed and not reader.has_last():
                     yield LOOK

@@ -307,10 +307,15 @@ class Publishers:
     def publish_last(self, numbers: range) -> None:
         """Events that all filters want, each in a window of its own. Those with negative numbers
         only precede the last events."""
-        for own in (each for each in self.open if each is not self._silent):
+        for own in self.active:
             self._send(
                 own, [(LAST_TIME // UNIT + 10 * n + 4, 0, 0) for n in numbers], numbers.start >= 0
             )
+
+    @property
+    def active(self) -> list[Publisher]:
+        """The publishers that send last events."""
+        return [each for each in self.open if each is not self._silent]
 
     @property
     def open(self) -> list[Publisher]:

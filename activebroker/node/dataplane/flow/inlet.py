@@ -102,7 +102,8 @@ class Inlet:
         self.on_hold = False  # see `dataplane/bookmarks.py`
         self.catch_up: int | None = None  # the flow from a log, which alone is not held
         self.came: Offsets = {}  # how far the filter had come at the node before
-        self.holes: dict[int, None] = {}  # outlets whose flows were lost and not replaced yet
+        # Outlets whose flows were lost and not replaced yet; those of relays with their supplier.
+        self.holes: dict[int, str | None] = {}
         self.since: Offsets = {}  # where streams began here
         self.anew = False  # its filter begins anew; an earlier filter may have had the name
         self.announced: dict[str, int] = {}  # supplier -> the first outlet that was to feed it
@@ -338,7 +339,7 @@ class Inlet:
                 continue
             flow.lost = True
             if flow.recovers:
-                self.holes[flow.outlet] = None
+                self.holes[flow.outlet] = flow.supplier
             free += self.arrived(flow.id, FlowEnded(flow.id, self.id))
         return free
 
@@ -352,6 +353,9 @@ class Inlet:
             self._begin(supplier, began)
         if begins is not None:
             flow.repeats = True
+            if not flow.recovers and self.received.get(supplier, NOWHERE)[0] == begins[0]:
+                # The supplier is back, and sends again what was lost with its relay.
+                self.holes = {id: name for id, name in self.holes.items() if name != supplier}
             came = self.came.pop(supplier, begins)
             self._begin(supplier, came if came[0] == begins[0] else begins)
             if self.received.get(supplier, NOWHERE)[0] != begins[0]:
