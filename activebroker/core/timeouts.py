@@ -14,6 +14,7 @@ FLUSH_DIAGNOSIS_TIMEOUT = 1.0  # more, to find a log that delays an acknowledgem
 UNREAD_SUBSCRIPTION_TIMEOUT = 3.0  # without a read, while the program's own supplier waits
 ASSIGNMENT_TIMEOUT = 1.0  # that `subscribe` waits for a new member's partitions
 CONNECTOR_START_TIMEOUT = 15.0  # that adding a connector waits for its first attempt
+EXPECTED_SINK_TIMEOUT = 30.0  # that creating a channel waits for its configured sinks
 UNWANTED_SOURCE_WARNING = 10.0  # that `wait` is silent about a source without subscribers
 DEFAULT_LEASE = 60.0  # that a derived channel lives without owner and consumers
 
@@ -79,12 +80,15 @@ CHANNEL_RETURN_TIMEOUT = 10.0  # that a program waits for what other programs re
 SLOW_STORE = 2.0  # for a log's object store to answer; then the status says so
 STORE_OPEN_TIMEOUT = 0.8 * ORDER_TIMEOUT  # to open a log there, while a user waits
 STORE_RETURN_TIMEOUT = 10.0  # that a broker fails to write there before another one tries
+LOG_WRITER_TIMEOUT = 5.0  # for the writer of a log in a store to show that it runs
 LOG_LOCK_TIMEOUT = 3.0  # for a log's previous writer to end
 
 # Shutdown
 CLOSE_TIMEOUT = 10.0  # that closing takes if no consumer takes anything
 LAST_DEAD_LETTERS_TIMEOUT = 4.0  # of which closing takes half to read dead letters
-CHANNEL_DRAIN_TIMEOUT = 5.0  # that a closing channel waits for the filters above it
+CHANNEL_DRAIN_TIMEOUT = 5.0  # that closing blocks other requests, for the filters above
+CLOSING_GRACE = 30.0  # that a channel stays open while its filters work off their backlog
+CLOSING_STALL_TIMEOUT = 0.5  # and while none of them is busy
 CLOSED_TABLE_TIMEOUT = 10.0  # that a closed table is kept after a closed reader has asked for it
 UNREPEATED_VERSIONS_TIMEOUT = 600.0  # that versions of tables wait for a lost supplier's events
 DEPARTURE_TIMEOUT = 5.0  # before a node leaves a lost fabric, whatever is under way

@@ -38,7 +38,9 @@ from activebroker.directory.engine.request_queue import (
 from activebroker.directory.engine.scopes import names_in
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.channels import Channels
+from activebroker.directory.handlers.closings import Closings
 from activebroker.directory.handlers.derivations import Derivations
+from activebroker.directory.handlers.expected_sinks import ExpectedSinks
 from activebroker.directory.handlers.membership import Membership
 from activebroker.directory.handlers.obstacles import Obstacles, lane_of
 from activebroker.directory.handlers.reconfiguration import describe_filter, reconfigure
@@ -125,7 +127,13 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.routing import RoutesChanged
 from activebroker.protocol.sharing import JoinHome, ToHome
-from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
+from activebroker.protocol.sources import (
+    AddSource,
+    ChangeSource,
+    CommitSource,
+    DescribeConnector,
+    ExpectSinks,
+)
 from activebroker.protocol.specs import Member
 from activebroker.protocol.stops import OutletFull, StageHalted
 from activebroker.protocol.tables import PinTables, SyncTable
@@ -156,12 +164,14 @@ class Directory:
         self._shared_objects = SharedObjects(context)
         self._groups = Groups(context)
         self._sources = Sources(context)
+        self._expected_sinks = ExpectedSinks(context, self._sources)
         self._connectors = Connectors(context, self._sources)
         self._checkpoints = CheckpointStore(context, wiring, queue)
         self._scheduler = RecoveryScheduler(context, wiring, queue, self._checkpoints, budget)
         self._teardown = teardown = Teardown(
             context, wiring, queue, self._checkpoints, self._scheduler
         )
+        self._closings = Closings(context, wiring, queue, teardown, self._submit)
         self._moves = Moves(context, wiring, queue, self._checkpoints, teardown)
         self.routing = routing = Routing(context)
         self._trees = Trees(context, queue, self._moves, routing)
@@ -258,6 +268,12 @@ class Directory:
                 devices.reported(self.context, body, done)
             case DescribeConnector(name):
                 self._connectors.describe(name, done)
+            case ExpectSinks():
+                self._expected_sinks.expect(caller, body, done)
+            case Derive() | OpenChannel() if self._expected_sinks.concern(body, caller):
+                self._expected_sinks.create(body, partial(self._submit, body, caller=caller), done)
+            case CloseChannel():
+                self._closings.request(body, done, caller)
             case ClaimName():
                 self._membership.claim(body, done)
             case Dismiss(name):
@@ -324,7 +340,7 @@ class Directory:
             case OpenChannel():
                 return self._wildcards.open(body)
             case CloseChannel():
-                return self._channels.close(body)
+                return self._closings.close(body, partial(self._channels.close, body))
             case OpenSupplier():
                 return self._channels.open_supplier(body)
             case CloseSupplier():
@@ -370,6 +386,8 @@ class Directory:
         """Called several times a second."""
         self.context.start_clock()
         self._queue.expire()
+        self._closings.review()
+        self._expected_sinks.review()
         self.tables.keys.review()
         self._shared_objects.review()
         for each in self._wiring.pushdown.bursts.ended():

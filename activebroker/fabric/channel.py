@@ -369,6 +369,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         `keep_seconds`. A log that exists is continued. It belongs to its directory: the channel
         lives until it is closed, and the log continues when a channel is logged there again.
         With `compression`, new events are stored with zstd; all sizes are those on disk.
+        Calling it again with the same place changes these options, and keeps the consumer groups.
 
         A log at `s3://BUCKET/PREFIX`, `gs://`, `az://` or `file:///PATH?shared=true` needs no `at`,
         can `move`, and continues at another broker if its own is lost. It commits about once in
@@ -404,8 +405,9 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
     def close(self) -> None:
         """Close the channel and all channels derived from it, after the published events.
 
-        Events that are held up for more than 5 s in the filters above a derived channel do not
-        reach it any more; the directory logs that.
+        It waits up to 30 s while filters in other processes work off their backlog, and for all
+        events that are held up in the filters above a derived channel. After 60 s it raises
+        DeadlineExceeded, and the channel closes when those events have passed.
         """
         self._membership.close_channel(CloseChannel(self.name))
 

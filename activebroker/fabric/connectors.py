@@ -52,6 +52,7 @@ from activebroker.runtime.consume.backlog import gap_of
 
 log = logging.getLogger(__name__)
 FIRST_LOOK, LAST_LOOK = 0.002, 0.1  # seconds between two looks at its status
+LONGEST_CLOSE = 30 * 86400.0  # seconds; the timeout of a request is finite
 Given = str | PathLike[str] | Connector
 
 
@@ -211,7 +212,8 @@ class SinkHandle(_Handle):
                 if discard:
                     self._membership.request(CloseChannel(self.name, discards=True))
                     return
-                self._membership.close_channel(CloseChannel(self.name))
+                patience = min(math.inf if timeout is None else timeout, LONGEST_CLOSE)
+                self._membership.close_channel(CloseChannel(self.name), patience)
             with suppress(Closed, UnknownConnector):
                 if not discard:
                     self.wait(timeout)

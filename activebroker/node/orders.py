@@ -28,7 +28,7 @@ from activebroker.node.dataplane.stage.dead_letter_replay import ENDED
 from activebroker.node.dataplane.stage.input_order import SinkOrder
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
-from activebroker.node.dataplane.stage.states import StageState
+from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.stage.store_log_stage import StoreLogStage
 from activebroker.node.dataplane.stage.watermarks import TimeOrder
 from activebroker.node.dataplane.stages import Stages
@@ -81,6 +81,7 @@ from activebroker.protocol.orders import (
     ReclaimSubscribers,
     RelayNotice,
     ReleaseInlet,
+    ReportBusy,
     ReportLog,
     ReportNode,
     ReportOffsets,
@@ -273,6 +274,9 @@ class Orders:
                 if outlet in self._plane.outlets:
                     self._plane.outlets[outlet].note_relayed(subscriber, began)
                     self._plane.touch(outlet)
+            case ReportBusy(ids):
+                asked = filter(None, map(self._plane.stages.get, ids))
+                return any(each.state in BUSY or each.calls.is_under_way for each in asked)
             case ReportSent(outlet, subscriber):
                 return self._outlets.sent_to(outlet, subscriber)
             case ReportOffsets(outlet):

@@ -199,6 +199,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         sources.ChangeSource,
         sources.CommitSource,
         sources.DescribeConnector,
+        sources.ExpectSinks,
         members.Invite,
         members.Revoke,
         members.ListInvited,

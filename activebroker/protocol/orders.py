@@ -192,6 +192,14 @@ class AwaitStageEnd(Request, frozen=True):
     answer = str
 
 
+class ReportBusy(Request, frozen=True):
+    """Answer with whether any of these stages is running its filter now."""
+
+    stages: tuple[int, ...]
+
+    answer = bool
+
+
 class ReportSent(Request, frozen=True):
     """Answer with how far an outlet has given a subscriber events, by supplier."""
 
@@ -455,6 +463,7 @@ Order = (
     | FinishFlow
     | AwaitBacklog
     | AwaitInput
+    | ReportBusy
     | ReportSent
     | ReportOffsets
     | SetPredicate

@@ -13,7 +13,13 @@ from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
 from activebroker.protocol.members import AccessRequest
-from activebroker.protocol.sources import AddSource, ChangeSource, CommitSource, DescribeConnector
+from activebroker.protocol.sources import (
+    AddSource,
+    ChangeSource,
+    CommitSource,
+    DescribeConnector,
+    ExpectSinks,
+)
 from activebroker.protocol.specs import (
     ChannelInfo,
     ConnectorSpec,
@@ -78,6 +84,7 @@ class OpenChannel(Request, frozen=True):
 class CloseChannel(Request, frozen=True):
     name: str
     discards: bool = False  # of a sink: at once, without what it has yet to write
+    grace: float = 0.0  # seconds for which it stays open while its filters work off their backlog
 
 
 class OpenSupplier(Request, frozen=True):
@@ -324,6 +331,7 @@ Question = (
     | ReportSpool
     | ReportAnswer
     | DescribeConnector
+    | ExpectSinks
 )
 
 # Requests that the directory carries out one after another.

@@ -82,6 +82,13 @@ class DescribeConnector(Request, frozen=True):
     answer = ConnectorStatus
 
 
+class ExpectSinks(Request, frozen=True):
+    """The caller adds sinks to these channels once they exist. This replaces its last request."""
+
+    channels: tuple[str, ...]
+    roots: tuple[str, ...] = ()  # whose sources may be meant for those sinks
+
+
 class StartSource(Request, frozen=True):
     """Directory to a node: read a source from these cursors."""
 

@@ -12,7 +12,9 @@ from activebroker.core.errors import LogInUse
 from activebroker.core.timeouts import LOG_LOCK_TIMEOUT
 from activebroker.events import EventType
 from activebroker.log import Log, Reader
+from activebroker.log.objects.presence import Presence, check_unused
 from activebroker.log.objects.store import ObjectStore
+from activebroker.log.objects.writer import ObjectLog
 from activebroker.log.relocation import check_not_moved, hand_over
 from activebroker.node.execution.log_writer import LogWriter
 from activebroker.protocol.specs import LogSpec
@@ -29,7 +31,7 @@ def open_log(
         store, random = partial(_store_at, spec.path), partial(secrets.randbits, 64)
         if continues:
             store = partial(_handed_over, Path(continues).absolute(), type, spec.path)
-        return LogWriter(StoreLog(spec, type, store, epoch, time.time_ns, random, exists=exists))
+        return LogWriter(GuardedLog(spec, type, store, epoch, time.time_ns, random, exists=exists))
     return LogWriter(DiskLog(spec, type))
 
 
@@ -43,6 +45,27 @@ def _handed_over(folder: Path, type: EventType, url: str) -> ObjectStore:
     with _opened(lambda: Log.open(folder, type)):
         hand_over(folder, store := _store_at(url))
     return store
+
+
+class GuardedLog(StoreLog):
+    """A log in a store that a new channel does not take from a running writer."""
+
+    _presence: Presence | None = None
+
+    def _open(self) -> ObjectLog:
+        if not (self._claim.exists or self._claim.held):
+            check_unused(self._store())
+        log = super()._open()
+        self._presence = Presence(self._store(), self._claim.token)
+        return log
+
+    def close(self) -> None:
+        presence, self._presence = self._presence, None
+        try:
+            super().close()
+        finally:
+            if presence is not None:
+                presence.close()
 
 
 class DiskLog(StageLog[Log]):

@@ -28,14 +28,12 @@ from activebroker.fabric import Fabric
 from activebroker.io import Url
 from activebroker.io.schemes import SINKS, SOURCES, sink_at, source_at, url_of
 from activebroker.io.url import VARIABLE, identity, is_webhook, scheme_of
+from activebroker.protocol.sources import ExpectSinks
 
 log = logging.getLogger(__name__)
 KINDS = ("sink", "source")  # in this order, so that a sink misses nothing of a source beside it
 RETRY = 1.0  # seconds between attempts to add what is still missing
-_MISSES = (
-    " It misses the channel's events until it is added, so keep the sources paused until then: "
-    "see `activebroker pause` and `resume`."
-)
+_HOLDS = " Until then, a configured source starts only for a subscription, sink, log or table."
 _KEYS = {"channel": str, "url": str, "name": str, "type": str, "paused": bool, "options": dict}
 _EXPECTED = {
     str: "a string in quotes that is not empty",
@@ -155,6 +153,7 @@ class ConnectorStarter(threading.Thread):
     def __init__(self, declared: Sequence[Declared], broker: str, address: str, key: str) -> None:
         super().__init__(name="activebroker declared connectors", daemon=True)
         self._missing = list(declared)
+        self._roots = tuple(each.channel for each in declared if each.kind == "source")
         self._broker, self._address, self._key = broker, address, key
         self._stopped = threading.Event()
         self._reported: set[object] = set()
@@ -174,6 +173,7 @@ class ConnectorStarter(threading.Thread):
 
     def _attempt(self, fabric: Fabric) -> bool:
         """Whether any is left."""
+        self._expect(fabric)
         typed = [(each, True) for each in self._missing if each.type is not None]
         for each, creates in [*typed, *((each, False) for each in self._missing)]:
             try:
@@ -183,20 +183,26 @@ class ConnectorStarter(threading.Thread):
                     each.add(fabric, self._broker)
                     self._missing.remove(each)
                     log.info("%s is on channel %r", each, each.channel)
+                    self._expect(fabric)
             except (UnknownChannel, Closed):
                 fabric.status()  # raises if it is the fabric that has ended
                 self._report(
                     each,
                     f"The {each} waits for the channel {each.channel!r}. Deploy or create that, or "
                     'give it a type in the configuration, such as type = "json".'
-                    + (_MISSES if each.kind == "sink" else ""),
+                    + (_HOLDS if each.kind == "sink" else ""),
                 )
             except (Unreachable, DeadlineExceeded, UnknownPlace):
                 raise
             except ActiveBrokerError as error:
                 self._missing.remove(each)
                 log.error("The %s is not added: %s", each, error)
+                self._expect(fabric)
         return bool(self._missing)
+
+    def _expect(self, fabric: Fabric) -> None:
+        channels = tuple(each.channel for each in self._missing if each.kind == "sink")
+        fabric._membership.request(ExpectSinks(channels, self._roots))
 
     def _report(self, about: object, text: str) -> None:
         if about not in self._reported and not self._stopped.is_set():

@@ -16,6 +16,7 @@ from activebroker.directory.persistence.records import Records
 from activebroker.protocol.copies import Stored
 from activebroker.protocol.members import Invited, InvitedChanged
 from activebroker.protocol.messages import Body, CallBody
+from activebroker.protocol.sources import ExpectSinks
 from activebroker.protocol.specs import Member
 from activebroker.protocol.timers import DirectoryTimer
 
@@ -54,6 +55,8 @@ class Context:
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
         self.unconfirmed = stored is not None  # by a majority of the data directories
         self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed
+        self.expected_sinks: dict[str, ExpectSinks] = {}  # by the node that adds them
+        self.held_roots: list[str] = []  # below which the channel of such a sink is being derived
         self._offset: float | None = None  # of the wall clock from `now`
 
     @property

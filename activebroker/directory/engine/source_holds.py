@@ -19,7 +19,7 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Root
 from activebroker.directory.model.output_progress import first_unsaved
-from activebroker.directory.model.roles import Sink
+from activebroker.directory.model.roles import Keeper, Log, Sink
 from activebroker.protocol.orders import AwaitStageEnd, Undeploy
 
 log = logging.getLogger(__name__)
@@ -70,6 +70,19 @@ def awaits_consumer(context: Context, root: Root) -> bool:
     if idle is not None and any(_identity(e) not in idle for _, e in _inlets(context, root)):
         root.idle_subscribers = None
     return root.idle_subscribers is not None
+
+
+def awaits_sink(context: Context, root: Root) -> bool:
+    """Whether a channel's sources may not start yet: a configured sink is about to be added below
+    it, or may be the first consumer of a chain of filters that is still incomplete."""
+    if not (expected := context.expected_sinks.values()):
+        return False
+    below = {each.name for each in context.graph.subtree(root) if not each.closed}
+    if root.name in context.held_roots or any(below.intersection(e.channels) for e in expected):
+        return True
+    return any(root.name in each.roots for each in expected) and not any(
+        isinstance(inlet.makes, Sink | Log | Keeper | None) for _, inlet in _inlets(context, root)
+    )
 
 
 def _report_passed(context: Context, root: Root, sink: Sink) -> None:

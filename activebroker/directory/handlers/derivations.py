@@ -46,6 +46,7 @@ from activebroker.directory.model.redeployment import (
     beside_twin,
     check_sink,
     found_again,
+    is_same_log,
     name_of_twin,
     remedy,
 )
@@ -61,7 +62,14 @@ from activebroker.events import ANY, describe
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.requests import Derive
-from activebroker.protocol.specs import CAUSAL, UNPLACED, ChannelInfo, ConnectorSpec, Partitioning
+from activebroker.protocol.specs import (
+    CAUSAL,
+    UNPLACED,
+    ChannelInfo,
+    ConnectorSpec,
+    LogSpec,
+    Partitioning,
+)
 
 log = logging.getLogger(__name__)
 
@@ -126,6 +134,8 @@ class Derivations:
         if known is not None and (info := find(known)) is not None:
             failure_reports.watch(self._context, known, body.node)
             if body.log is not None:
+                if isinstance(known, Log) and body.log != known.spec and not body.again:
+                    yield from self._change_log(known, body.log)
                 yield from start_replays(self._context, self._wiring, parent)
             if body.sink is not None and isinstance(known, Sink):
                 yield from self._renew(known, body.sink)
@@ -165,7 +175,7 @@ class Derivations:
         """Whether a request names brokers that are down, and from which its filter has been
         recovered. A deployment script then still finds the channel."""
         if isinstance(known, Log) and known.spec.in_store:
-            return body.at not in self._members and body.log == known.spec
+            return body.at not in self._members and is_same_log(known, body)
         if not isinstance(known, Derived) or body.log is not None:
             return False
         named = {body.at} if body.partitioning is None else set(body.partitioning.brokers)
@@ -211,6 +221,15 @@ class Derivations:
                 log.unstored = True
                 self._context.records.after_storing(partial(self._announce, log))
         yield from self._wiring.tidy(log_notices([log]))
+
+    def _change_log(self, channel: Log, spec: LogSpec) -> Change[None]:
+        """Restart a log with other options. It stays the same channel, with its consumer groups."""
+        log.info("log %r changes from %s to %s", channel.name, channel.spec, spec)
+        channel.spec = spec
+        self._context.recorder.update(channel)
+        if channel.home in dict(channel.places) and not channel.stopped:
+            why = f"Log {channel.name!r} has other options"
+            yield from self._teardown.recover(channel, why, prefers=channel.home)
 
     def _renew(self, channel: Sink, sink: ConnectorSpec) -> Change[None]:
         """A sink is added again: let it continue with these options, if they are others."""

@@ -262,7 +262,7 @@ class Sources:
             self._stop(source)
         if source.channel.closed or (ends and run is None):
             del self.all[source.name], source.channel.sources[source.name]
-        elif run is None and place is not None:
+        elif run is None and place and not source_holds.awaits_sink(self._context, source.channel):
             self._start(source, place)
 
     def _place(self, source: Source) -> Member | None:
@@ -296,8 +296,13 @@ class Sources:
         # A sink must not have events of a stream whose number a restart would undo.
         self._records.after_storing(partial(self._context.ask, member.name, order))
 
-    def _stop(self, source: Source) -> None:
+    def stop(self, name: str, done: Done) -> None:
+        """End a source's run. It starts again unless something holds it."""
+        self._stop(self.all[name], done)
+
+    def _stop(self, source: Source, done: Done = lambda result, error: None) -> None:
         if (run := source.run) is None or run.stopping:
+            done(None, None)
             return
         run.stopping = True
 
@@ -305,6 +310,7 @@ class Sources:
             if source.run is run:
                 source.run = None
                 self._review(source)
+            done(None, None)
 
         order = StopSource(run.id, ends=source.removed)
         stop = partial(self._context.call, run.member.name, order, SOURCE_RESTART_TIMEOUT, stopped)

@@ -15,6 +15,7 @@ from activebroker.core.timeouts import SLOW_STORE, STORE_RETURN_TIMEOUT
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.names import central_brokers
+from activebroker.directory.model.redeployment import is_same_log
 from activebroker.directory.model.roles import Log
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.roles import IN_FOLDER
@@ -27,7 +28,7 @@ def at_any_broker(
     """Derive a log at its broker; without one, at the first that can open it."""
     known = _known(context, body)
     is_named = body.at in context.members or (body.at and not body.again)
-    if is_named or (known and (known.spec, known.info.parent) == (body.log, body.channel)):
+    if is_named or (known and is_same_log(known, body)):
         return (yield from derive(body))
     load, began = Counter(each.home for each in context.graph.logs), context.now
     places = sorted(central_brokers(context.members), key=lambda e: (context.is_vital(e), load[e]))

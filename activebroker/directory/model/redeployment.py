@@ -55,7 +55,6 @@ def found_again(
     other results."""
     if not isinstance(known, Derived) or known.definition.right != right:
         return None
-    asked = body.channel, body.at if known.pinned else "", body.log
 
     def answer(later: tuple[Version, ...], needs_code: bool = False) -> ChannelInfo:
         info, warning = known.info, _placed_otherwise(known, body)
@@ -65,7 +64,7 @@ def found_again(
         return structs.replace(info, later=later, needs_code=needs_code, warning=warning)
 
     if body.log is not None or isinstance(known, Log):
-        same = isinstance(known, Log) and (known.info.parent, known.pinned, known.spec) == asked
+        same = isinstance(known, Log) and is_same_log(known, body)
         if body.again and isinstance(known, Log) and body.log and not body.log.in_store:
             same |= known.spec.in_store and known.info.parent == body.channel  # it has moved since
         later: tuple[Version, ...] | None = () if same else None
@@ -91,6 +90,13 @@ def found_again(
     elif known.definition.lease is not None or body.lease is not None:
         return None
     return answer(later)
+
+
+def is_same_log(known: Log, body: Derive) -> bool:
+    """Whether a request is for this log, perhaps with other options."""
+    if body.log is None or known.info.parent != body.channel or known.pinned not in ("", body.at):
+        return False
+    return (known.spec.path, known.spec.in_store) == (body.log.path, body.log.in_store)
 
 
 def _placed_otherwise(known: Derived, body: Derive) -> str:
@@ -173,14 +179,9 @@ def remedy(known: Channel, body: Derive, right: str = "") -> str:
     if body.sink is not None:
         return "Close it, or choose another name."
     if isinstance(known, Log):
-        options = structs.asdict(known.spec).items()
-        other = (
-            f", with {k}={v!r}" for k, v in options if k != "path" and v != getattr(body.log, k)
-        )
         return (
-            f"it is the log of {known.info.parent!r} in {known.spec.path!r} at {known.home!r}"
-            f"{''.join(other)}. "
-            "Give the same arguments as then, or close it first, or choose another name. "
+            f"it is the log of {known.info.parent!r} in {known.spec.path!r} at {known.home!r}. "
+            "Give the same path and broker, or close it first, or choose another name. "
             "Closing a log keeps its events, and deletes its consumer groups."
         )
     if not _same_parents(known, body):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 
 from activebroker.core.timeouts import CHANNEL_DRAIN_TIMEOUT
@@ -17,14 +16,10 @@ from activebroker.protocol.messages import CallBody
 from activebroker.protocol.orders import CloseInlet, CloseOutlet, FinishFlow, ReportSent
 from activebroker.protocol.specs import Offsets
 
-log = logging.getLogger(__name__)
-
 
 def drain(context: Context, wiring: Wiring, tops: Sequence[Channel]) -> Change[None]:
-    """Close these channels and all below them, after what was published before."""
+    """Close these channels and all below them, after what was sent to them."""
     graph = context.graph
-    for first in tops:
-        yield from _flush(context, wiring, first)
     ends: Calls = []
     for first in tops:
         if isinstance(first, Derived):
@@ -43,13 +38,22 @@ def drain(context: Context, wiring: Wiring, tops: Sequence[Channel]) -> Change[N
     yield from wiring.tidy([*dict.fromkeys(calls), *ends])
 
 
-def _flush(context: Context, wiring: Wiring, top: Channel) -> Change[None]:
-    """Let what was published pass the filters above a channel."""
-    is_read = top.inlets or any(isinstance(each, Sink) for each in context.graph.subtree(top))
-    if isinstance(top, Derived) and isinstance(top.parent, Derived) and is_read:
-        flushed = yield from wiring.pushdown.flush(top.parent, context.now + CHANNEL_DRAIN_TIMEOUT)
-        if not flushed:
-            log.warning("channel %r ends without what is held up in filters above it", top.name)
+def feeders(graph: Graph, top: Channel) -> list[Derived]:
+    """The filters that feed the channels that end with one, if those have consumers."""
+    return [
+        each.parent
+        for each in graph.ending_with(top)
+        if isinstance(each, Derived) and isinstance(each.parent, Derived)
+        if each.inlets or any(isinstance(below, Sink) for below in graph.subtree(each))
+    ]
+
+
+def flush(context: Context, wiring: Wiring, top: Channel) -> Change[bool]:
+    """Whether what was published passes the filters above a channel within a few seconds."""
+    passed = True
+    for each in feeders(context.graph, top):
+        passed &= yield from wiring.pushdown.flush(each, context.now + CHANNEL_DRAIN_TIMEOUT)
+    return passed
 
 
 def _finish(graph: Graph, wiring: Wiring, top: Derived) -> Change[Calls]:

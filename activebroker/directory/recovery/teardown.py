@@ -9,7 +9,7 @@ from functools import partial
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
 from activebroker.core.timeouts import LOG_LOCK_TIMEOUT
-from activebroker.directory.engine import bookmarks, device_filters, devices, source_holds
+from activebroker.directory.engine import bookmarks, device_filters, devices, gaps, source_holds
 from activebroker.directory.engine.changes import (
     Attempt,
     AwaitStored,
@@ -40,7 +40,7 @@ from activebroker.directory.model.parts import SUPPLIER, Stage
 from activebroker.directory.model.roles import Log, awaited_broker
 from activebroker.directory.recovery import dead_letters, missed_input, stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
-from activebroker.directory.recovery.drain import drain
+from activebroker.directory.recovery.drain import drain, flush
 from activebroker.directory.recovery.restart import Stages
 from activebroker.directory.recovery.scheduler import Death, RecoveryScheduler
 from activebroker.filters import Envelope
@@ -80,8 +80,16 @@ class Teardown:
 
     # --- what is closed -----------------------------------------------------------------------
 
-    def close(self, top: Channel) -> Change[None]:
-        """End a channel and all below it; its consumers get what was published before."""
+    def is_down(self, channel: Derived) -> bool:
+        """Whether a filter does not continue unless a user acts, or a certain broker returns."""
+        if channel.closed or channel.stopped or channel.recovery.keeps_place:
+            return True
+        is_away = bool(awaited_broker(channel)) and self._scheduler.waits(channel.name)
+        return is_away or channel.name in self._scheduler.parked
+
+    def close(self, top: Channel, flushed: bool = False) -> Change[None]:
+        """End a channel and all below it. Its consumers get what was published before, or a gap.
+        `flushed`: those events have passed the filters above it."""
         # Its filters end without checkpoints: a restart must not bring them back from earlier ones.
         if self._context.records.durable:
             for each in self._graph.subtree(*self._graph.ending_with(top)):
@@ -107,6 +115,9 @@ class Teardown:
         if not top.closed:
             tops = self._graph.ending_with(top)
             source_holds.hold_until_written(self._context, tops)
+            if not (flushed or (yield from flush(self._context, self._wiring, top))):
+                for each in (each for each in tops if isinstance(each, Derived)):
+                    gaps.report(self._context, each, Cause.HELD_UP)
             yield from drain(self._context, self._wiring, tops)
             # A new log at the same URL would fence one that has yet to write its last events.
             logs = (e for e in self._graph.subtree(*tops) if isinstance(e, Log) and e.spec.in_store)

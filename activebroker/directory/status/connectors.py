@@ -10,6 +10,7 @@ from msgspec import structs
 from activebroker.core.errors import ActiveBrokerError, UnknownConnector, suggestion
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.source_holds import awaits_sink
 from activebroker.directory.handlers.sources import Source, Sources
 from activebroker.directory.model.roles import Sink
 from activebroker.directory.recovery.stopped_filters import stopped_below
@@ -69,7 +70,7 @@ class Connectors:
         if isinstance(connector, Source):
             spec, kind, channel = connector.stored.spec, "source", connector.channel.name
             at = connector.stored.at if connector.run is None else connector.run.member.name
-            activity = _of_source(connector, activity)
+            activity = _of_source(self._context, connector, activity)
             if connector.run is not None and not activity.error:
                 for each in stopped_below(self._context.graph, connector.channel)[:1]:
                     why = f"The filter of channel {each.whole.name!r} was stopped. {UNTIL_REPAIR}"
@@ -93,7 +94,7 @@ class Connectors:
         return known
 
 
-def _of_source(source: Source, activity: Activity | None) -> Activity:
+def _of_source(context: Context, source: Source, activity: Activity | None) -> Activity:
     stored, run, known = source.stored, source.run, activity or Activity()
     if run is not None:
         is_current = known.run == run.id and known.state != "closed"
@@ -102,6 +103,6 @@ def _of_source(source: Source, activity: Activity | None) -> Activity:
         return structs.replace(stored.outcome, run=0)
     if stored.paused:
         return structs.replace(known, state="paused", error="", run=0)
-    if source.channel.idle_subscribers is not None:
+    if source.channel.idle_subscribers is not None or awaits_sink(context, source.channel):
         return structs.replace(known, state="waiting", error="", run=0)
     return structs.replace(known, state="retrying", error=f"It waits for {stored.at!r}.", run=0)

@@ -22,6 +22,7 @@ from activebroker.core.timeouts import (
 )
 from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.hops import lineage
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.handlers.idleness import Inquiry
 from activebroker.directory.handlers.sources import Sources
@@ -30,7 +31,7 @@ from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.roles import Keeper
 from activebroker.directory.model.streams import announced_to
 from activebroker.directory.recovery import stretches
-from activebroker.directory.tables.barrier import Barrier, is_supplied, lineage
+from activebroker.directory.tables.barrier import Barrier, is_supplied
 from activebroker.directory.tables.key_pushdown import KeyPushdown
 from activebroker.protocol.specs import Member
 from activebroker.protocol.tables import PinTables, SyncTable, TablesPinned, TableState

@@ -30,6 +30,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.timeouts import (
     CLOSE_TIMEOUT,
+    CLOSING_GRACE,
     LAST_DEAD_LETTERS_TIMEOUT,
     MOVE_DIAGNOSIS_TIMEOUT,
     PUBLISH_TIMEOUT,
@@ -358,13 +359,24 @@ class Membership:
                     raise
             time.sleep(LOOK_UP)
 
-    def close_channel(self, body: CloseChannel) -> None:
+    def close_channel(self, body: CloseChannel, patience: float = REQUEST_TIMEOUT) -> None:
         feeding = list(self._program.above(body.name))
         with self._stalls.closing(body.name):
             for buffer in list(self._program.suppliers.values()):
                 if buffer.channel in feeding:
                     self.flush(buffer, PUBLISH_TIMEOUT)
-        self.discard_channel(body.name)
+        # An embedded fabric has no process to lose.
+        grace = 0.0 if self.address is None else min(CLOSING_GRACE, time_left(patience) / 2)
+        try:
+            with self._stalls.draining(feeding):
+                self.request(CloseChannel(body.name, grace=grace), max(patience, CLOSE_TIMEOUT))
+        except DeadlineExceeded as error:
+            raise DeadlineExceeded(
+                f"{body.name!r} is not closed yet. If filters above it hold up its events, it "
+                f"closes when those have passed: see the status. {error}",
+                cause=error.cause,
+                channel=body.name,
+            ) from error
 
     def discard_channel(self, name: str) -> None:
         """Close a channel without waiting for what this process has published."""

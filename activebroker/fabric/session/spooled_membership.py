@@ -13,7 +13,7 @@ from activebroker.core.errors import (
     InvalidOption,
     Unreachable,
 )
-from activebroker.core.timeouts import CLOSE_TIMEOUT, PUBLISH_TIMEOUT
+from activebroker.core.timeouts import CLOSE_TIMEOUT, PUBLISH_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import EventType
 from activebroker.fabric.broker.host import Host, JoinedHost
 from activebroker.fabric.session.arguments import check_request
@@ -152,12 +152,12 @@ class SpooledMembership(Membership):
                 f"not acknowledged within {patience:.3g} s, and stay in its spool. {why}"
             ) from lane.error
 
-    def close_channel(self, body: CloseChannel) -> None:
+    def close_channel(self, body: CloseChannel, patience: float = REQUEST_TIMEOUT) -> None:
         feeding = list(self._program.above(body.name))
         for buffer in [each for each in self.spool.buffers if each.channel in feeding]:
             self.write(buffer, PUBLISH_TIMEOUT)
             self.acknowledge(buffer.lane, PUBLISH_TIMEOUT)
-        super().close_channel(body)
+        super().close_channel(body, patience)
 
     def close(self, first: Iterable[Closeable]) -> None:
         if self._closed or self.spool.is_disowned:

@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
@@ -63,6 +63,36 @@ class Stalls:
                     if channel in each._program.above(queue.channel):
                         each._unbounded.discard(queue)
                         queue.unbounded = False
+
+    @contextmanager
+    def draining(self, lineage: list[str]) -> Iterator[None]:
+        """In this block a channel waits for the filters above it. If that lasts, the subscriptions
+        that could block those take the rest: the program may read them only afterwards."""
+        lifted: list[EventQueue] = []
+        owners = [each for each in self._of_this_fabric() if each._program.subscriptions]
+
+        def lift() -> None:
+            for owner in owners:
+                queues = list(owner._program.subscriptions.values())
+                for queue in (part for each in queues for part in parts_of(each) or [each]):
+                    blocks = queue.policy.when_slow == "block" and queue.since is None
+                    if blocks and set(lineage) & set(owner._program.above(queue.channel)):
+                        lifted.append(queue)
+                        queue.unbounded = True
+                        owner._runtime().give_credit(queue.inlet)
+
+        timer = threading.Timer(UNREAD_SUBSCRIPTION_TIMEOUT, lift)
+        if owners and len(lineage) > 1:
+            with suppress(RuntimeError):  # the interpreter is exiting
+                timer.start()
+        try:
+            yield
+        finally:
+            timer.cancel()
+            if timer.is_alive():
+                timer.join()
+            for queue in lifted:
+                queue.unbounded = False
 
     def look(self, buffer: PublishBuffer, blocks_thread: bool) -> str:
         """Called again and again while a supplier waits. Returns the cause and the remedy, or an

@@ -131,7 +131,7 @@ def test_a_broker_adds_them_once_across_restarts(tmp_path, monkeypatch):
                     log += (line := broker.stderr.readline())
                     assert line, log
                 assert ("sink copy waits for the channel 'odd'" in log) == (round == 0), log
-                assert ("keep the sources paused" in log) == (round == 0), log
+                assert ("a configured source starts only" in log) == (round == 0), log
                 run("deploy", tmp_path / "shop.py:odd", "--from", "orders", "--name", "odd")
                 until(lambda: lines_of(tmp_path / "out.jsonl") == expected, "it is written")
                 with ab.connect(address) as fabric:

@@ -81,10 +81,10 @@ def test_kept_filters_without_a_name_differ_by_code_place_and_parent(fabric):
 def test_a_log_is_asked_for_again(fabric, tmp_path):
     numbers = fabric.channel("numbers", Number)
     assert len({numbers.log(tmp_path, at="atlanta").name for _ in range(2)}) == 1
-    with pytest.raises(NameTaken, match=r"it is the log of 'numbers' in .* same arguments"):
-        numbers.log(tmp_path, at="atlanta", keep_seconds=5)
-    with pytest.raises(NameTaken, match=r"at 'atlanta', with compression=False\. Give"):
-        numbers.log(tmp_path, at="atlanta", compression=True)
+    with pytest.raises(NameTaken, match=r"it is the log of 'numbers' in .* same path"):
+        numbers.log(tmp_path / "other", at="atlanta")
+    with pytest.raises(NameTaken, match=r"at 'atlanta'\. Give"):
+        numbers.log(tmp_path, at="dallas")
     with pytest.raises(InvalidArgument, match="got 'off'"):
         numbers.log(tmp_path, at="atlanta", compression="off")
 

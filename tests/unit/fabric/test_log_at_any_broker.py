@@ -16,6 +16,7 @@ from activebroker.core import errors
 from activebroker.fabric.broker.startup import leave, serve
 from activebroker.fabric.requests.logs import request_log
 from activebroker.io.stores.folder import FolderStore
+from activebroker.log.objects import presence
 from activebroker.node import orders
 from activebroker.node.dataplane.stage import log_stage, store_log_stage
 from activebroker.observe.report import report
@@ -223,7 +224,46 @@ def test_commits_are_grouped_and_closing_writes_the_rest(rows, url, before):
     assert len(commits) < 15
 
 
-def test_a_later_fabric_takes_the_log_and_the_earlier_one_says_so(fabric, rows, url):
+@pytest.mark.parametrize("in_store", [False, True])
+def test_other_options_keep_the_consumer_groups(rows, url, tmp_path, in_store):
+    def consume():
+        with rows.subscribe(name="books", since=0, follow=False) as events:
+            return [event.content.n for event in events]
+
+    place = {"path": url} if in_store else {"path": tmp_path, "at": "atlanta"}
+    log = rows.log(**place)
+    publish(rows, [0])
+    assert consume() == [0]
+    publish(rows, [1])
+    rows.log(**place, keep_seconds=3600, compression=True)
+    publish(rows, [2])
+    assert consume() == [1, 2]
+    rows.log(**place, keep_bytes=1, segment_bytes=4096)
+    for _ in range(3):
+        publish(rows, range(3, 1000))
+    with pytest.raises(errors.NotInLog):
+        list(rows.subscribe(since=1, follow=False))
+    log.close()
+
+
+def test_a_later_fabric_is_refused_until_the_log_is_closed(rows, url, monkeypatch):
+    monkeypatch.setattr(presence, "INTERVAL", 0.05)
+    log = rows.log(url, at="atlanta")
+    log.move("dallas")
+    with ab.Fabric(brokers=["later"]) as later:
+        again = later.channel("rows", Row)
+        with pytest.raises(errors.PayloadRefused, match="A running fabric writes"):
+            again.log(url)
+        publish(rows, [0])
+        monkeypatch.setattr(presence, "INTERVAL", 1.5)
+        log.close()
+        again.log(url)
+        publish(again, [1])
+        assert past(again) == [0, 1]
+
+
+def test_a_later_fabric_takes_the_log_of_a_silent_one_which_says_so(fabric, rows, url, monkeypatch):
+    monkeypatch.setattr(presence, "LOG_WRITER_TIMEOUT", 0.0)
     rows.log(url)
     publish(rows, [0])
     with pytest.raises(errors.NameTaken, match="another prefix"):

@@ -1,0 +1,84 @@
+"""Follows what suppliers have sent through relays and filters, beside the queue of requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+
+from activebroker.core.timeouts import ORDER_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Calls, Change
+from activebroker.directory.engine.move_plan import PlannedMove
+from activebroker.directory.model.channels import Channel, Derived, Made, Relay
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.roles import Log
+from activebroker.protocol.orders import AwaitBacklog, ReportSent
+from activebroker.protocol.specs import Offsets
+from activebroker.protocol.tables import AwaitInput
+
+
+def pass_hops(
+    graph: Graph,
+    last: Derived,
+    moves: Callable[[], list[PlannedMove]],
+    shared: Collection[Channel] = (),
+    reached: Callable[[Made], None] = lambda made: None,
+    patience: float = ORDER_TIMEOUT,
+) -> Change[bool]:
+    """Whether all that suppliers have sent has passed a filter, with `patience` for each hop."""
+
+    def is_steady(made: Made) -> bool:
+        """A new relay is no hop before its offload has ended."""
+        moving = [each.channel for each in moves()]
+        offloaded = [each.parent for each in moving if isinstance(each, Relay)]
+        is_rerouted = made.parent in offloaded and made.parent not in shared
+        return not (made.name in (each.name for each in moving) or is_rerouted or restarts(made))
+
+    hops = list(_hops(graph, last, shared))
+    places = [list(made.stages) for made in hops]
+    for made in hops:
+        reached(made)
+        if not is_steady(made) or not (yield from _flush(graph, made, patience)):
+            return False
+    is_same = places == [list(made.stages) for made in _hops(graph, last, shared)]
+    return is_same and all(map(is_steady, hops))
+
+
+def _hops(graph: Graph, last: Derived, shared: Collection[Channel]) -> Iterator[Made]:
+    for made in lineage(last, shared):
+        if isinstance(made, Derived):
+            relays = () if made.parent in shared else graph.relays_of(made.parent)
+            yield from (relay for relay in relays if made.name in relay.subscribers)
+            yield made
+
+
+def lineage(channel: Channel, without: Collection[Channel] = ()) -> list[Channel]:
+    """A channel and all that feed it, in the order in which events pass them."""
+    if channel in without:
+        return []
+    sources = channel.sources if isinstance(channel, Derived) else ()
+    return [*{above: None for source in sources for above in lineage(source, without)}, channel]
+
+
+def restarts(made: Made) -> bool:
+    is_replaced = any(stage <= made.recovery.fenced for stage in made.stages)
+    return made.recovers and (made.recovery.connecting or is_replaced or not made.stages)
+
+
+def _flush(graph: Graph, made: Made, patience: float) -> Change[bool]:
+    """Whether all that is on its way to a filter or relay has passed it."""
+    stages = list(made.stages.values())
+    flows = [flow for stage in stages for flow in graph.into(stage.id)]
+    if isinstance(made.parent, Log):
+        calls: Calls = [(f.outlet.node, AwaitBacklog(f.outlet.id, made.name)) for f in flows]
+        if None in (yield from Attempt[bool](calls, SUPPLIER_RETURN_TIMEOUT)):
+            return False
+    calls = [(flow.outlet.node, ReportSent(flow.outlet.id, made.name)) for flow in flows]
+    after: dict[int, dict[int, Offsets]] = {stage.id: {} for stage in stages}
+    for flow, upto in zip(flows, (yield from Attempt[Offsets](calls)), strict=True):
+        if upto is None:
+            return False
+        after[flow.inlet.id][flow.outlet.id] = upto
+    calls = [(stage.node, AwaitInput(stage.id, after[stage.id], patience)) for stage in stages]
+    answers = yield from Attempt[bool](calls, patience)
+    has_ended = (outlet.id for outlet in made.outlets.values() if outlet.drained)
+    passed = {stage.id for stage, answer in zip(stages, answers, strict=True) if answer}
+    return passed.union(has_ended) >= after.keys()

@@ -1,0 +1,169 @@
+"""Requests to close a channel. A closed filter is not recovered, so a request waits outside the
+queue while the channel is still open:
+
+1. For its own filters to work off their backlog. That ends when none of them is busy, since a
+   consumer may read only after the answer, and after the request's `grace` at the latest.
+2. For the events in the filters above it, however long they take.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded
+from activebroker.core.timeouts import CLOSING_GRACE, CLOSING_STALL_TIMEOUT
+from activebroker.directory.engine.changes import Attempt, Calls, Change, Together, in_groups
+from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.hops import pass_hops, restarts
+from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.logs.replays import lineage
+from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.roles import Keeper, Log
+from activebroker.directory.recovery.drain import feeders, flush
+from activebroker.directory.recovery.teardown import Teardown
+from activebroker.protocol.orders import ReportBusy
+from activebroker.protocol.requests import CloseChannel
+
+Submit = Callable[[CloseChannel, Done, str, Change[object] | None], None]
+
+
+@dataclass(slots=True, eq=False)
+class _Wait:
+    """For events to pass some filters."""
+
+    filters: Callable[[], list[Derived]]  # none: waiting is in vain
+    then: Callable[[bool], None]  # with whether they have passed
+    since: float
+    busy_at: float
+    until: float
+    flushes: bool = False
+    polls: bool = False
+
+
+class Closings:
+    def __init__(
+        self,
+        context: Context,
+        wiring: Wiring,
+        queue: RequestQueue,
+        teardown: Teardown,
+        submit: Submit,
+    ) -> None:
+        self._context, self._graph, self._wiring = context, context.graph, wiring
+        self._queue, self._teardown, self._submit = queue, teardown, submit
+        self._waits: dict[_Wait, None] = {}
+
+    def request(self, body: CloseChannel, done: Done, caller: str) -> None:
+        top = self._graph.channels.get(body.name)
+
+        def attempted(result: object, error: ActiveBrokerError | None) -> None:
+            held = self._graph.channels.get(body.name)
+            if held is None or error is None or error.cause != Cause.HELD_UP:
+                done(result, error)
+            else:
+                self._wait(partial(self._above, held), partial(finish, held), math.inf)
+
+        def finish(held: Channel, passed: bool) -> None:
+            self._submit(body, done, caller, self._finish(held, passed))
+
+        def attempt(passed: bool = False) -> None:
+            if self._graph.channels.get(body.name) is top:
+                self._submit(body, attempted, caller, None)
+            else:  # it was closed meanwhile, and another channel may have its name
+                done(None, None)
+
+        if top is not None and body.grace > 0:
+            self._wait(partial(self._own, top, caller), attempt, min(body.grace, CLOSING_GRACE))
+        else:
+            attempt()
+
+    def close(self, body: CloseChannel, at_once: Callable[[], Change[None]]) -> Change[None]:
+        """The change for a request. It ends with `HELD_UP` if the filters above take long."""
+        top = self._graph.channels.get(body.name)
+        if top is None or body.discards or not self._above(top):
+            yield from at_once()
+        elif (yield from flush(self._context, self._wiring, top)):
+            yield from self._finish(top, True)
+        else:
+            raise DeadlineExceeded(f"Events for {top.name!r} are held up.", cause=Cause.HELD_UP)
+
+    def _finish(self, top: Channel, flushed: bool) -> Change[None]:
+        if not top.closed:
+            yield from self._teardown.close(top, flushed)
+
+    def _above(self, top: Channel) -> list[Derived]:
+        above = [] if top.closed else feeders(self._graph, top)
+        return above if above and all(map(self._continues, (top, *above))) else []
+
+    def _own(self, top: Channel, caller: str) -> list[Derived]:
+        """The filters that end with a channel, and whose processes the caller could outlive."""
+        return [
+            each
+            for each in (() if top.closed else self._graph.subtree(*self._graph.ending_with(top)))
+            if isinstance(each, Derived) and not isinstance(each, Log | Keeper)
+            if each.recovers and caller not in dict(each.places) and self._continues(each)
+        ]
+
+    def _continues(self, channel: Channel) -> bool:
+        return not any(map(self._teardown.is_down, lineage(channel)))
+
+    # --- waiting ------------------------------------------------------------------------------
+
+    def review(self) -> None:
+        for wait in list(self._waits):
+            self._go_on(wait)
+            if wait in self._waits and wait.until < math.inf and not wait.polls:
+                self._queue.run_beside(self._poll(wait), lambda result, error: None)
+
+    def _wait(
+        self, filters: Callable[[], list[Derived]], then: Callable[[bool], None], seconds: float
+    ) -> None:
+        now = self._context.now
+        self._waits[wait := _Wait(filters, then, now, now, now + seconds)] = None
+        self._go_on(wait)
+
+    def _go_on(self, wait: _Wait) -> None:
+        if self._context.now >= wait.until or not (filters := wait.filters()):
+            self._end(wait, False)
+        elif not wait.flushes:
+            wait.flushes = True
+            self._queue.run_beside(self._flush(wait, filters), partial(self._flushed, wait))
+
+    def _flush(self, wait: _Wait, filters: list[Derived]) -> Change[bool]:
+        # Each attempt includes newer events, so it has to be more patient than the last.
+        patience = CLOSING_GRACE + self._context.now - wait.since
+        passes = partial(pass_hops, self._graph, moves=self._queue.under_way, patience=patience)
+        inner = {source for each in filters for source in each.sources}
+        for group in in_groups(each for each in filters if each not in inner):
+            if wait not in self._waits or not all((yield Together([*map(passes, group)]))):
+                return False
+        return True
+
+    def _flushed(self, wait: _Wait, passed: bool | None, error: ActiveBrokerError | None) -> None:
+        wait.flushes = False
+        if passed:
+            self._end(wait, True)
+
+    def _poll(self, wait: _Wait) -> Change[None]:
+        """End a wait whose filters are idle. A silent node counts as busy: it may have died."""
+        filters = {above: None for each in wait.filters() for above in lineage(each)}
+        stages: dict[str, list[int]] = {}
+        for node, stage in (place for each in filters for place in each.places):
+            stages.setdefault(node, []).append(stage)
+        calls: Calls = [(node, ReportBusy(tuple(ids))) for node, ids in stages.items()]
+        wait.polls, asked_at = True, self._context.now
+        answers = yield from Attempt[bool](calls)
+        wait.polls = False
+        if any(each is not False for each in answers) or any(map(restarts, filters)):
+            wait.busy_at = self._context.now
+        elif asked_at >= wait.busy_at + CLOSING_STALL_TIMEOUT:
+            self._end(wait, False)
+
+    def _end(self, wait: _Wait, passed: bool) -> None:
+        if wait in self._waits:
+            del self._waits[wait]
+            wait.then(passed)
