@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from msgspec import UNSET
+
 from activebroker.cli.runner import FILTER, INPUT, OUTPUT, WHERE
 from activebroker.cli.runner.file_output import file_output
 from activebroker.cli.runner.inputs import Input
@@ -97,6 +99,11 @@ class Execution:
         Raises ConnectorFailed if a source, the sink or the filter has failed for good.
         """
         self._interruption.defer()
+        if was_cut := self._saved.is_closing is True:
+            self._reporter.warn(
+                "An earlier run with --final ended while it closed the windows, so their results "
+                "may be missing. To get them, begin again with another --data directory."
+            )
         try:
             error = self._read()
             if error or self._interruption.code:
@@ -126,7 +133,7 @@ class Execution:
                 f"the input is complete, add --final{' and stop that run' * is_endless} to get "
                 "the last results."
             )
-        return LOST if lost else 0
+        return LOST if lost or was_cut else 0
 
     def complete(self) -> None:
         """Once the fabric is closed, complete the output of a run that a later one continues."""
@@ -202,6 +209,8 @@ class Execution:
                 self._chain[0].close()  # which ends the streams of paused sources
                 self._sink.wait(TICK)
             elif self._job.final:
+                self._saved.is_closing = True
+                self._saved.store(self._job.data)
                 self._chain[-1].close()
                 self._sink.wait(TICK)
             else:
@@ -209,6 +218,7 @@ class Execution:
                 self._sink.close(timeout=TICK)
         while self._look()["state"] != "finished":
             time.sleep(TICK)
+        self._saved.is_closing = UNSET  # the summary stores that
         if self._job.data is None and self._url.scheme == FILE and self._stdout is None:
             with suppress(OSError):  # nothing can resume, so nothing needs the sink's state
                 hidden(Path(self._url.path).expanduser().resolve(), "sink").unlink()

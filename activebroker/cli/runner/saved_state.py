@@ -34,6 +34,7 @@ class Saved(msgspec.Struct, kw_only=True):
     shown: dict[str, int] = {}  # and the number of the last of their letters
     bad_written: dict[str, int] = {}  # by source, partition and predicate: the last bad record
     bad_writing: tuple[int, int, int] | None = None  # inode and byte range of a write under way
+    is_closing: bool | msgspec.UnsetType = msgspec.UNSET  # until --final has written its results
 
     @classmethod
     def load(cls, folder: Path | None, settings: dict[str, str]) -> Saved:

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from test_run_command import lines, parsed, run  # noqa: F401 - a fixture
 
+import activebroker as ab
+
 FILTERS = """
 import activebroker as ab
 from activebroker.patterns import Pattern
@@ -89,6 +91,20 @@ def test_a_late_record_is_reported(run):  # noqa: F811
     out, said = run("f.py:tens", *BOTH, code=1)
     assert parsed(out) == TENS
     assert "LateEvent" in said and "failed 1" in said
+
+
+@pytest.mark.slow
+def test_a_final_run_that_was_cut_short_is_reported(run, monkeypatch):  # noqa: F811
+    def close_and_end(channel, close=ab.Channel.close):
+        close(channel)
+        raise SystemExit(137)
+
+    command = "f.py:tens", *BOTH, "--data", "state", "--to", "out.jsonl", "--final"
+    with monkeypatch.context() as patch:
+        patch.setattr(ab.Channel, "close", close_and_end)
+        run(*command, code=137)
+    assert "may be missing" in run(*command, code=1)[1]
+    run(*command)
 
 
 @pytest.mark.slow
