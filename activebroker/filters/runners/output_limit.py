@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from activebroker.core.errors import EventTypeError, LimitExceeded
+from activebroker.core.errors import EventTypeError
 from activebroker.events import Event
 from activebroker.events.columns.libraries import model_of
 from activebroker.filters.runners.watch import WATCH
@@ -91,10 +91,7 @@ def _check(contents: list[Any]) -> None:
     total = 0
     for content in contents:
         if (total := total + _least_bytes(content)) > most:
-            raise LimitExceeded(
-                f"The filter forwarded at least {total:_} bytes for one event, more than output = "
-                f"{most:_}, and was interrupted. Declare more in its needs."
-            )
+            raise WATCH.get().interruption(total)
 
 
 def _least_bytes(content: Any) -> int:

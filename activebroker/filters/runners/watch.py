@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
+from activebroker.core.errors import LimitExceeded
 from activebroker.events import Batch
 
 T = TypeVar("T")
@@ -31,6 +32,13 @@ class Watch:
     def event(self, position: int) -> BaseException | None:
         """As an item of `events`, where events take turns: each time that one continues."""
         return None
+
+    def interruption(self, nbytes: int, filter: str = "The filter") -> LimitExceeded:
+        """The error for a call that has forwarded more than `output` bytes."""
+        return LimitExceeded(
+            f"{filter} forwarded at least {nbytes:_} bytes for one event, more than output = "
+            f"{self.output:_}, and was interrupted. Declare more in its needs."
+        )
 
     def tick(self) -> None:
         """The filter awaits something, which does not count as time for one event."""

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from activebroker.core.errors import ActiveBrokerError, error_line
+from activebroker.core.errors import ActiveBrokerError, LimitExceeded, error_line
 from activebroker.events import Batch
 from activebroker.filters import Failure
 from activebroker.filters.runners.watch import WATCH, Lose, Watch
@@ -58,6 +58,7 @@ class Marks(Watch):
         self._job, self._cells, self._check = job, cells, check
         self._ahead = dict(job.barred)
         self._row = NOWHERE
+        self.interrupted: dict[str, int] = {}  # the bytes, by the error of each interruption
         step = len(KINDS)
         self._events, self._hooks, self._rows = (
             count(EVENT, step),
@@ -73,6 +74,18 @@ class Marks(Watch):
 
     def event(self, position: int) -> BaseException | None:
         return self._enter(EVENT + position * len(KINDS))
+
+    def interruption(self, nbytes: int, filter: str = "The filter") -> LimitExceeded:
+        error = super().interruption(nbytes, filter)
+        self.interrupted[error_line(error)] = nbytes
+        return error
+
+    def located(self, failure: Failure) -> Failure:
+        """The failure with its filter and event in the text, if it is an interruption."""
+        if (nbytes := self.interrupted.get(failure.error)) is None:
+            return failure
+        error = error_line(self.interruption(nbytes, f"Filter {failure.filter}"))
+        return replace(_located(replace(failure, error=error)), traceback=failure.traceback)
 
     def tick(self) -> None:
         self._cells[TURN] += 1
@@ -134,11 +147,13 @@ class Residents:
         finally:
             WATCH.reset(token)
         marks.rest()
-        for answer in outcome.answers if job.barred else ():
+        for answer in outcome.answers if job.barred or marks.interrupted else ():
             if isinstance(answer, WorkDone):
                 errors = set(map(error_line, job.barred.values()))
                 failures = answer.result.failures
-                failures[:] = [_located(e) if e.error in errors else e for e in failures]
+                failures[:] = [
+                    _located(e) if e.error in errors else marks.located(e) for e in failures
+                ]
         return outcome
 
     def _carry_out(self, job: Job) -> Outcome:

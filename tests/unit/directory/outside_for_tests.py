@@ -16,6 +16,7 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.channels import Channels
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.membership import Membership
+from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import Moves
@@ -201,7 +202,14 @@ class Fabric:
 
     @cached_property
     def derivations(self) -> Derivations:
-        return Derivations(self.context, self.wiring, self.teardown, self.placement, self.leases)
+        return Derivations(
+            self.context,
+            self.wiring,
+            self.teardown,
+            self.placement,
+            self.leases,
+            Sources(self.context),
+        )
 
     @cached_property
     def channels(self) -> Channels:
