@@ -79,6 +79,11 @@ class Cause(StrEnum):
     FILTER_STOPPED = "filter_stopped"  # the events came while the filter was stopped
     FILTER_REPAIRED = "filter_repaired"  # new code has repeated events whose results had left
     STATE_UNSAVED = "state_unsaved"  # the filter continues without a state that it could not save
+    STATE_LOST = "state_lost"  # by a filter at a supplier whose process has lost the fabric
+    OUTPUT_LOST = "output_lost"  # such a filter could not deliver it
+    INPUT_LOST = "input_lost"  # a recovered filter could not get the events again
+    SPOOL_REPLACED = "spool_replaced"  # a copied or superseded spool sends its backlog again
+    REPLAY_DIFFERS = "replay_differs"  # from the output of a log that a sink has written before
     SINK_ENDED = "sink_ended"  # its source has continued for other consumers
     SWITCHED = "switched"  # the two channels of a switch do not meet at one event
     SEVERAL = "several"  # gaps with different causes were merged

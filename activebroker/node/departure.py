@@ -26,12 +26,15 @@ from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.effects import Depart, EndSupplier, ForgetPeer, Legacy, SetTimer
 from activebroker.node.links.peers import Peers
+from activebroker.node.lost_output import LostOutput
 from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import Buffers
+from activebroker.protocol.gaps import Loss
 from activebroker.protocol.messages import Body, CallBody
+from activebroker.protocol.numbered import begin_of, is_numbered
 from activebroker.protocol.requests import OpenSupplier, Subscribe, SubscribeAcross
-from activebroker.protocol.specs import Had, Offset, Offsets, later
+from activebroker.protocol.specs import NOWHERE, Had, Offset, Offsets, later
 
 
 class Departure:
@@ -59,6 +62,7 @@ class Departure:
         self._served: tuple[str, ...] = ()  # the nodes that it served
         self._counting: list[Outlet] = []  # of its filters, which may end before it has gone
         self._done = False
+        self._lost = LostOutput(plane)
         self._unacknowledged: dict[int, list[Batch]] = {}  # by supplier's stream
         self.is_durable = False  # its fabric has data directories
         self._had = {} if before is None else before.had
@@ -90,9 +94,16 @@ class Departure:
                 return replace(
                     body, bookmarks={e: before.bookmarks.get(e, Bookmark()) for e in inlets}
                 )
-            case OpenSupplier(channel, name, again=True) if (channel, name) in before.published:
-                idle = self._context.now - before.published[channel, name]
-                return replace(body, paused=(before.streams[channel, name][1], idle))
+            case OpenSupplier(channel, name, again=True) if (channel, name) in before.streams:
+                at, time = before.streams[channel, name], before.published.get((channel, name))
+                paused = None if time is None else (at[1], self._context.now - time)
+                losses = before.losses.get((name, at[0]), ())
+                return replace(body, paused=paused, losses=losses, continues=at)
+            case OpenSupplier(_, name, stream=int(stream)) if is_numbered((stream, 0)):
+                (_, first), (_, end) = begin_of(stream - 1), begin_of(stream)
+                had = (e for e, made in before.made.items() if made.get(name, NOWHERE)[0] == stream)
+                losses = tuple(Loss(each, first, repeated=True) for each in had)
+                return replace(body, losses=losses, continues=(stream, end))
         return body
 
     def begin(self, left: Legacy) -> None:
@@ -186,7 +197,11 @@ class Departure:
     def note_lost(self, peer: str) -> None:
         """Note the events that may not have come to a peer from which this node parts."""
         link = self._peers.links.get(peer)
-        bodies = link.unacknowledged_bodies() if link is not None else ()
+        bodies = list(link.unacknowledged_bodies()) if link is not None else []
+        self._lost.sever(peer)
+        for body, buffers in bodies:
+            if isinstance(body, Events) and self._lost.is_output(body):
+                self._lost.unconfirmed(body, load(self.types[body.type], body.supplier, buffers))
         # What filters here have made is of the same streams, and must not be published.
         own = (each for each in bodies if isinstance(each[0], Events) and each[0].original)
         self._note((*self._events_of(own), *self._waiting_for(peer)))
@@ -212,6 +227,7 @@ class Departure:
         return replace(
             left,
             unacknowledged=self._unacknowledged,
+            losses=self._lost.losses(),
             bookmarks=self._inlets.bookmarks.left(),
             received={inlet.id: dict(inlet.received) for inlet in inlets if inlet.direct},
             filtered={

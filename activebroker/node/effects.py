@@ -25,7 +25,7 @@ from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.copies import ToCopy
 from activebroker.protocol.flows import StreamEnded
 from activebroker.protocol.frame import Buffers
-from activebroker.protocol.gaps import GapRecord
+from activebroker.protocol.gaps import GapRecord, Loss
 from activebroker.protocol.messages import FailuresReported
 from activebroker.protocol.portions import Help
 from activebroker.protocol.sources import SourceOrder
@@ -181,6 +181,8 @@ class Legacy(Struct, frozen=True):
     bookmarks: Mapping[int, Bookmark] = field(default_factory=dict)  # by inlet
     # By channel and supplier: the time of its last event.
     published: Mapping[tuple[str, str], float] = field(default_factory=dict)
+    # By supplier and stream: what filters at suppliers have lost.
+    losses: Mapping[tuple[str, int], tuple[Loss, ...]] = field(default_factory=dict)
 
     def then(self, later: Legacy) -> Legacy:
         """What this node has left together with a later one, which was lost before it had taken
@@ -201,6 +203,10 @@ class Legacy(Struct, frozen=True):
             unfiltered=later.unfiltered,
             bookmarks={**self.bookmarks, **later.bookmarks},
             published={**self.published, **later.published},
+            losses={
+                key: tuple(dict.fromkeys(self.losses.get(key, ()) + later.losses.get(key, ())))
+                for key in (*self.losses, *later.losses)
+            },
         )
 
     def unacknowledged_of(self, channel: str, supplier: str) -> list[Batch]:

@@ -60,6 +60,7 @@ from activebroker.protocol.orders import (
     AddInlets,
     AwaitBacklog,
     AwaitStageEnd,
+    BeginEpoch,
     ChangeStage,
     CloseFlow,
     CloseInlet,
@@ -288,6 +289,9 @@ class Orders:
             case SkipEvents(outlet, subscriber, upto):
                 self._outlets.skip(outlet, subscriber, upto)
                 return True
+            case BeginEpoch(stage_id, supplier, at):
+                if (stage := self._plane.stages.get(stage_id)) is not None:
+                    stage.epochs[supplier] = at
             case SetHorizon(stage_id, horizon):
                 if (stage := self._plane.stages.get(stage_id)) and stage.hooks:
                     stage.hooks.horizon = horizon

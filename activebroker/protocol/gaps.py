@@ -6,7 +6,7 @@ from typing import Annotated
 
 import msgspec
 
-from activebroker.protocol.specs import Request
+from activebroker.protocol.specs import Offset, Request
 from derivation.protocol import Count, Message
 
 MOST_RECORDS = 100  # that a channel keeps apart
@@ -45,6 +45,17 @@ class GapRecord(msgspec.Struct, frozen=True):
         fate = "repeated" if self.repeated else "missing"
         where = f" at {self.consumer!r}" if self.consumer else ""
         return f"{events} of {whose} may be {fate} in {self.channel!r}{where} ({self.cause})"
+
+
+class Loss(msgspec.Struct, frozen=True):
+    """What a process has lost of a supplier's events from `first` on: a filter's output or state,
+    or the input that it had `retained` for a filter elsewhere, up to that offset."""
+
+    channel: Name
+    first: Count
+    of_state: bool = False
+    retained: Offset | None = None
+    repeated: bool = False  # the filter has forgotten a numbered batch, and gets it again
 
 
 class GapFound(Message, frozen=True):

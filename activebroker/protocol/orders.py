@@ -236,6 +236,14 @@ class SkipEvents(Request, frozen=True):
     upto: Offsets
 
 
+class BeginEpoch(Request, frozen=True):
+    """No earlier place of a stage has seen a supplier's events from this stream and number on."""
+
+    stage: int
+    supplier: str
+    at: Offset
+
+
 class SetHorizon(Request, frozen=True):
     """From here on, a stage's intercept hooks may be called."""
 
@@ -470,6 +478,7 @@ Order = (
     | SetKeys
     | SkipEvents
     | SetHorizon
+    | BeginEpoch
     | TellSuppliers
     | TellIdle
     | ReportBehind

@@ -8,7 +8,7 @@ from activebroker.filters.shipping.delta import Delta
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.devices import Count, ForgetDevice, ReportSpool, SpoolId
-from activebroker.protocol.gaps import ReadGaps
+from activebroker.protocol.gaps import Loss, ReadGaps
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
@@ -21,6 +21,7 @@ from activebroker.protocol.sources import (
     ExpectSinks,
 )
 from activebroker.protocol.specs import (
+    NOWHERE,
     ChannelInfo,
     ConnectorSpec,
     FilterInfo,
@@ -28,6 +29,7 @@ from activebroker.protocol.specs import (
     LogInfo,
     LogSpec,
     Member,
+    Offset,
     Ordering,
     Partitioning,
     Request,
@@ -103,6 +105,9 @@ class OpenSupplier(Request, frozen=True):
     offer: str = ""  # see `matching/offers.py`
     # With `again`, the node adds its next sequence number, and the seconds since its last event.
     paused: tuple[Count, float] | None = None
+    # It also adds what its filters have lost of the events before the offset `continues`.
+    losses: tuple[Loss, ...] = ()
+    continues: Offset = NOWHERE
 
 
 class CloseSupplier(Request, frozen=True):

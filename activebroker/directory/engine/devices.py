@@ -10,11 +10,13 @@ from msgspec.structs import replace
 
 from activebroker.core.decoding import decode
 from activebroker.core.encoding import encoded
-from activebroker.core.errors import InvalidOption, NameTaken, suggestion
+from activebroker.core.errors import Cause, InvalidOption, NameTaken, suggestion
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
 from activebroker.core.names import member_of
+from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
+from activebroker.directory.engine import gaps
 from activebroker.directory.engine.announcements import excuse
-from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.model.channels import Root, inputs_of
 from activebroker.directory.model.names import channel_named
@@ -22,8 +24,9 @@ from activebroker.directory.model.streams import absent_devices
 from activebroker.directory.persistence.format import DEVICE
 from activebroker.matching.offers import NOTHING
 from activebroker.protocol.devices import Device, ForgetDevice, ReportSpool
+from activebroker.protocol.orders import ReleaseInlet
 from activebroker.protocol.requests import OpenSupplier
-from activebroker.protocol.specs import NOWHERE
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 
 
 def restore(context: Context, root: Root) -> None:
@@ -34,7 +37,20 @@ def restore(context: Context, root: Root) -> None:
         left(context, root, name)
 
 
-def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> int:
+def received(context: Context, root: Root, body: OpenSupplier) -> Change[Offset]:
+    """How far subscribers have had a spool's events. After the spool's restart they are asked,
+    since only they may know that it was restored from a disk image."""
+    if not body.spool:
+        return NOWHERE
+    found = [inputs_of(each) for each in context.graph.children(root)]
+    if body.unsent is not None and body.stream is not None:
+        inlets = (e for e in root.inlets.values() if e.node in context.members and not e.beside)
+        if calls := [(each.node, ReleaseInlet(each.id, ())) for each in inlets]:
+            found += filter(None, (yield from Attempt[Offsets]([*calls], PUSHDOWN_TIMEOUT)))
+    return max((each.get(body.supplier, NOWHERE) for each in found), default=NOWHERE)
+
+
+def stream_for(root: Root, body: OpenSupplier, new: int, had: Offset) -> int:
     """The stream of a supplier that opens: the one that it asks for, or a `new` one. Raises
     NameTaken if an absent device has the name."""
     name, device = body.supplier, root.devices.get(body.supplier)
@@ -46,7 +62,6 @@ def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> in
         )
     if not body.spool:
         return new if body.stream is None else body.stream
-    had = max([NOWHERE, *(inputs_of(e).get(name, NOWHERE) for e in context.graph.children(root))])
     known = device or root.retired.get(name)
     latest = max(known.stream if known else 0, had[0])
     if body.unsent is not None and had[0] == body.stream and had[1] > body.unsent:
@@ -57,6 +72,10 @@ def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> in
 
 
 def opened(context: Context, root: Root, body: OpenSupplier, stream: int) -> None:
+    if body.spool and body.seq is not None and body.stream not in (None, stream):
+        end = body.seq + body.backlog if body.unsent is None else body.unsent
+        span = body.supplier, body.seq, end - 1
+        gaps.report(context, root, Cause.SPOOL_REPLACED, *span, repeated=True)
     if body.spool or body.offer or body.supplier in root.retired:
         about = body.node, context.time, body.backlog, body.dropped, body.offer
         _store(context, root, body.supplier, Device(body.spool, stream, *about, is_open=True))

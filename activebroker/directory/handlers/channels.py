@@ -46,7 +46,7 @@ from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Sequencer, Sink
 from activebroker.directory.model.type_versions import add_version, widest
 from activebroker.directory.placement.at_supplier import SupplierPlacement
-from activebroker.directory.recovery import missed_input
+from activebroker.directory.recovery import epochs, missed_input
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
@@ -182,10 +182,11 @@ class Channels:
             )
         process = self._members.get(body.node)
         yield from admit(self._context, self._wiring, channel, body.supplier)
+        had = yield from devices.received(self._context, channel, body)
         if self._members.get(body.node) is not process:  # a successor may have its name
             raise Unreachable(f"{body.node!r} was lost.", cause=Cause.PROCESS_LOST, node=body.node)
         outlet = Outlet(self._graph.new_id(), body.node, body.supplier, source=body.source)
-        stream = devices.stream_for(self._context, channel, body, self._graph.stream(outlet.id))
+        stream = devices.stream_for(channel, body, self._graph.stream(outlet.id), had)
         outlet.stream, outlet.spooled, outlet.offer = stream, bool(body.spool), body.offer
         try:
             how = stream, body.again, body.source, body.seq, outlet.spooled
@@ -203,6 +204,7 @@ class Channels:
                 yield from extend_horizons(self._context, channel, outlet, body.backlog)
             if body.again or (body.stream is not None and not outlet.rereads):
                 self._context.recorder.returned(channel, body.supplier)
+            yield from epochs.supplier_returned(self._context, channel, body, stream)
             fed = {each: reaches(channel, outlet, each) for each in self._graph.children(channel)}
             excuse(self._context, [each for each in fed if not fed[each]], [body.supplier])
             yield from announce(self._context, [e for e in fed if fed[e]], {body.supplier: stream})

@@ -9,7 +9,7 @@ from enum import Enum, auto
 from activebroker.directory.model.parts import Stage
 from activebroker.filters import Envelope
 from activebroker.protocol.history import Answer
-from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offsets, Replay
+from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offset, Offsets, Replay
 from activebroker.protocol.tables import Stretch
 from derivation.protocol import Error
 
@@ -64,6 +64,9 @@ class Recovery:
     # below a lost one.
     fallen: tuple[tuple[str, int], ...] = ()
     horizon: Horizon = field(default_factory=Horizon)  # of a filter with intercept hooks
+    # By supplier, input that nobody retains: its first sequence number, and its last offset.
+    lacks: dict[str, tuple[int, Offset]] = field(default_factory=dict)
+    epochs: Offsets = field(default_factory=dict)  # see `recovery/epochs.py`
     repeats: bool = False  # its filter is aligned, was recovered, and has not been reviewed since
     delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
     restarted: float = 0.0  # when it was last recovered

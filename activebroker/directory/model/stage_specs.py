@@ -45,6 +45,7 @@ def stage_spec(
         ),
         stream=stage.stream,
         sequenced=began_sequenced(made),
+        epochs=dict(made.recovery.epochs),
         horizon=made.recovery.horizon,
         restored=made.definition.restored,
         durable=made.recovery.durable,

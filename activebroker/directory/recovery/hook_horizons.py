@@ -20,7 +20,7 @@ from activebroker.protocol.specs import Horizon, Offsets
 def set_horizon(context: Context, channel: Derived) -> Change[None]:
     """A filter's earlier places have been taken down, and it is about to restart elsewhere."""
     if channel.envelope.intercepts:
-        offsets = yield from _published(context, channel.root.outlets.values())
+        offsets = yield from published(context, channel.root.outlets.values())
         channel.recovery.horizon = Horizon(offsets, context.graph.stream(context.graph.new_id()))
 
 
@@ -30,14 +30,14 @@ def extend_horizons(context: Context, root: Root, own: Outlet, backlog: int = 0)
     for channel in list(context.graph.below(root)):
         horizon = channel.recovery.horizon
         if horizon.stream and own.supplier not in horizon.offsets:
-            offsets = yield from _published(context, [own])
+            offsets = yield from published(context, [own])
             offsets = {name: (stream, seq + backlog) for name, (stream, seq) in offsets.items()}
             channel.recovery.horizon = Horizon(horizon.offsets | offsets, horizon.stream)
             for stage in channel.stages.values():
                 context.ask(stage.node, SetHorizon(stage.id, channel.recovery.horizon))
 
 
-def _published(context: Context, outlets: Iterable[Outlet]) -> Change[Offsets]:
+def published(context: Context, outlets: Iterable[Outlet]) -> Change[Offsets]:
     """How far the suppliers have come that answer."""
     asked = [each for each in outlets if each.node in context.members]
     answers = yield from Attempt[Offsets]([(each.node, ReportOffsets(each.id)) for each in asked])

@@ -30,7 +30,7 @@ from activebroker.directory.model.graph import MANY
 from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet, Stage
 from activebroker.directory.model.roles import JoinBranch, Log, Partitioned
 from activebroker.directory.model.stage_specs import stage_spec
-from activebroker.directory.recovery import dead_letters
+from activebroker.directory.recovery import dead_letters, epochs
 from activebroker.directory.recovery.hook_horizons import set_horizon
 from activebroker.filters.pickling.imports import has_imports
 from activebroker.protocol.orders import (
@@ -177,6 +177,7 @@ class Restart:
         if isinstance(made, Derived):
             made.recovery.delivered = reduce(later, received.values(), made.recovery.delivered)
             yield from set_horizon(self._context, made)
+            yield from epochs.recovering(self._context, made)
         feeds = self._feeds(made)
         if isinstance(made, Relay) and not feeds:
             return None

@@ -39,6 +39,7 @@ from activebroker.node.effects import CancelTimer, Effect, RunStage, SetTimer, U
 from activebroker.node.inputs import StageMeasured
 from activebroker.node.links.link import Link
 from activebroker.protocol.flows import Acknowledged, FlowEnded, StreamEnded
+from activebroker.protocol.gaps import GapFound
 from activebroker.protocol.letters import LettersPosted
 from activebroker.protocol.messages import CheckpointTaken, CutsMade, OutletDrained, StateRefused
 from activebroker.protocol.roles import LogRole, RelayRole
@@ -465,6 +466,8 @@ class Stages:
     def _post(self, stage: Stage, gone: bool) -> None:
         """Tell the directory of failures, and of what has come of a replay."""
         context, spec = self._context, stage.spec
+        while stage.gaps:
+            context.send(context.directory, GapFound(stage.gaps.pop(0)), ())
         if (resumed := stage.outbox.resumed) is not None:
             stage.outbox.resumed = None
             context.send(

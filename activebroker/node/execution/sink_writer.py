@@ -82,6 +82,7 @@ class SinkWriter:
         self._seqs: Offsets = {}  # as in a mark, of all commits
         self._awaited: set[str] = set()  # streams whose replay has yet to come to its `_seqs`
         self._has_warned = self._has_told = False
+        self._differs = False  # until the next result says so
         self._saved: Offsets = dict(spec.checkpoint.inputs) if spec.checkpoint else {}
         self._pending: list[tuple[Batch, Span | None]] = []  # since the last commit
         # Those of the last commit, whose checkpoint may not be stored. A replay needs all.
@@ -128,6 +129,7 @@ class SinkWriter:
 
     def _with_late(self, result: RunResult) -> RunResult:
         result.failures[:0], self._late = self._late, []
+        result.differs, self._differs = self._differs, False
         return result
 
     def close(self) -> None:
@@ -210,7 +212,7 @@ class SinkWriter:
 
     def _warn(self, what: str) -> None:
         if not self._has_warned:
-            self._has_warned = True
+            self._has_warned = self._differs = True
             log.warning(
                 "sink %r: a filter above it reads its log again after a restart, and %s. To "
                 "prevent this, give the brokers data directories.",

@@ -61,9 +61,18 @@ class Losses:
             return is_reported
         if excuse is Excuse.CUT:
             return origin.number >= own.acknowledged
-        if excuse is Excuse.DROPPED and own.spooled and not self.may_fall_behind(own):
-            return origin.number in own.spooled.dropped
+        if excuse is Excuse.DROPPED and own.spooled:
+            return origin.number in own.spooled.dropped or self._is_reported(origin)
+        if excuse is Excuse.AT_SUPPLIER and own.name != BATCHES and not self.is_cut(own):
+            return self._is_reported(origin)
         return excuse is not None and not origin.is_last
+
+    def _is_reported(self, origin: Origin) -> bool:
+        """Whether the program was told that an event was lost with its supplier's node."""
+        causes = Cause.STATE_LOST, Cause.OUTPUT_LOST, Cause.INPUT_LOST
+        gaps = (gap for link in self._chain.links for gap in reported(self._world, link.kind))
+        own = (each for each in gaps if each.cause in causes)
+        return not origin.is_last and is_told(own, origin.publisher.name, origin.number)
 
     def gaps(self, reader: Reader, own: Publisher) -> int:
         """How many runs of events a subscription may lack untold: it has lost its filter at their

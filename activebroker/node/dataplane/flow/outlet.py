@@ -121,6 +121,13 @@ class Outlet(Retention):
             if at[1] >= COUNTED or not self.left_step
         )
 
+    def begin_epoch(self, supplier: str, stream: int) -> None:
+        """Count a stream's next output from beyond all that subscribers have."""
+        for subscriber in self._open():
+            at = subscriber.since.get(supplier, NOWHERE)
+            if at[0] == stream and at > self.offsets.get(supplier, NOWHERE):
+                self.advance(supplier, at, 0, 0)
+
     def open(self, spec: FlowSpec, retains: bool = False, beside: bool = False) -> None:
         """Serve a subscriber by this flow from now on. A flow that resumes begins with what is
         retained.

@@ -34,6 +34,7 @@ from activebroker.node.dataplane.stage.table_pins import TablePins
 from activebroker.node.dataplane.stage.termination import Termination
 from activebroker.node.dataplane.stage.watermarks import RecordedOrder, TimeOrder
 from activebroker.protocol.flows import Mark
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.roles import FilterRole, RelayRole, SinkRole
 from activebroker.protocol.specs import NOWHERE, Offset
 from activebroker.protocol.stage_spec import StageSpec
@@ -62,6 +63,8 @@ class Assembly:
         self.replay = LetterReplay(spec, checkpointer, outlet)
         self.outbox = LetterOutbox(spec)
         self.marks = SwitchMarks(spec.id, spec.input.gated)
+        self.epochs = dict(spec.epochs)  # that have yet to begin
+        self.gaps: list[GapRecord] = []  # until they are sent to the directory
         self.termination = Termination()
         self.tables = TablePins(inbox, checkpointer)
         self.calls = CallWindow(inbox)

@@ -22,6 +22,7 @@ from activebroker.node.dataplane.stage.assembly import Assembly
 from activebroker.node.dataplane.stage.call_window import CallWindow
 from activebroker.node.dataplane.stage.dead_letter_outbox import Lost, lost_in
 from activebroker.node.dataplane.stage.dead_letter_replay import as_published
+from activebroker.node.dataplane.stage.epochs import across_epochs
 from activebroker.node.dataplane.stage.inbox import Item, size_of
 from activebroker.node.dataplane.stage.operators import operator_for
 from activebroker.node.dataplane.stage.pace import WORK_BYTES, WORK_SECONDS
@@ -30,6 +31,7 @@ from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.stage.termination import Then
 from activebroker.node.effects import Effect, RunStage, SnapshotStage
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.letters import Covered
 from activebroker.protocol.specs import NOWHERE, Offsets, later
 from derivation.protocol import Error, State
@@ -195,7 +197,11 @@ class Stage(Assembly):
                 self._commit_passing()
                 return self.pump(beside)  # which takes the checkpoint, and then waits for it
             else:
-                self.output.emit(operator.passed(self._pass(outlet.room)))
+                made = operator.passed(self._pass(outlet.room))
+                is_behind = self.epochs and not self.output.commits
+                self.output.emit(
+                    across_epochs(self.epochs, outlet, (), made) if is_behind else made
+                )
         if inbox.skipped and not inbox and change is None:
             self.checkpointer.go_past(inbox.skipped)
             inbox.skipped = {}
@@ -284,7 +290,13 @@ class Stage(Assembly):
         for name, at in self.operator.begins(piece).items():
             self.outlet.offsets[name] = max(at, self.outlet.offsets.get(name, NOWHERE))
         self.output.note_cuts(made, result.cuts)
-        self.output.made(made, result.update)
+        if self.epochs and not self.output.commits:  # subscribers are never ahead of a commit
+            self.output.emit(across_epochs(self.epochs, self.outlet, piece.items, made))
+        else:
+            self.output.made(made, result.update)
+        for repeated in (False, True) if result.differs else ():
+            cause = Cause.REPLAY_DIFFERS.value
+            self.gaps.append(GapRecord(self.spec.channel, cause, repeated=repeated))
         checkpointer.covered(piece.upto, piece.nbytes)
         self._piece = Piece()
         if state is StageState.IDLING:
@@ -336,10 +348,12 @@ class Stage(Assembly):
         return {next(chain(own, inputs)) + WITHOUT_INPUT: at} if inputs else {}
 
     def _is_outdated(self, item: Item) -> bool:
-        """Whether output of the end hook is lost; then it is counted."""
+        """Whether output of the end hook is lost; then it is counted and reported."""
         if not (isinstance(item, Chunk) and self.termination.lags(self.outlet, supplier_of(item))):
             return False
         self.counters.lost(item.batch.num_rows)
+        span = supplier_of(item), max(0, int(item.batch.seqs.min()))
+        self.gaps.append(GapRecord(self.spec.channel, Cause.INPUT_LOST.value, *span))
         return True
 
     def snapshot_taken(self, state: dict[str, State]) -> None:

@@ -1,0 +1,92 @@
+"""Reports input that a recovered filter cannot get again, and begins a new epoch of its output.
+
+Such a filter makes less output than its subscribers have, so its next output would pass for
+duplicates. An epoch begins at a supplier's first event that no earlier place can have seen. There
+the stage raises its count to that of its subscribers. The events before it are reported as a gap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from activebroker.core.errors import Cause
+from activebroker.directory.engine import gaps
+from activebroker.directory.engine.changes import Attempt, Calls, Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
+from activebroker.directory.model.roles import JoinBranch, Partitioner
+from activebroker.directory.recovery.hook_horizons import published
+from activebroker.protocol.gaps import Loss
+from activebroker.protocol.orders import BeginEpoch
+from activebroker.protocol.requests import OpenSupplier
+from activebroker.protocol.specs import NOWHERE, Offset
+
+
+def supplier_returned(
+    context: Context, root: Root, body: OpenSupplier, stream: int
+) -> Change[None]:
+    """Report what a supplier's process has lost, before its next events leave."""
+    name, losses, begins = body.supplier, list(body.losses), body.continues
+    if body.dropped and body.seq and stream == body.stream:
+        begins = stream, body.seq + body.backlog
+        for child in (each for each in context.graph.children(root) if each.recovers):
+            had = max(inputs_of(child).get(name, NOWHERE), (stream, 0))
+            losses.append(Loss(child.name, had[1], retained=(stream, body.seq)))
+    for loss in losses:
+        channel = context.graph.channels.get(loss.channel)
+        if not isinstance(channel, Derived) or channel.root is not root:
+            continue
+        span = name, loss.first, begins[1] - 1
+        if loss.repeated:
+            if not channel.recovers:
+                gaps.report(context, channel, Cause.STATE_LOST, *span, repeated=True)
+        elif loss.retained is None:
+            cause = Cause.STATE_LOST if loss.of_state else Cause.OUTPUT_LOST
+            gaps.report(context, channel, cause, *span)
+        elif inputs_of(channel).get(name, NOWHERE) < loss.retained:
+            channel.recovery.lacks[name] = loss.first, loss.retained
+            if channel.recovery.restarted:
+                yield from _begin(context, channel, name, begins)
+
+
+def recovering(context: Context, channel: Derived) -> Change[None]:
+    """A filter's earlier places are taken down. They may have seen events of its last epoch."""
+    recovery, inputs = channel.recovery, inputs_of(channel)
+    lacks = recovery.lacks.items()
+    recovery.lacks = {name: e for name, e in lacks if inputs.get(name, NOWHERE) < e[1]}
+    names, recovery.epochs = recovery.lacks.keys() | recovery.epochs.keys(), {}
+    if names:
+        outlets = [each for each in channel.root.outlets.values() if each.supplier in names]
+        offsets = yield from published(context, outlets)
+        for each in outlets:
+            # A spool may have sent more before its restart than since.
+            if not each.spooled and offsets.get(name := each.supplier or "", NOWHERE) > NOWHERE:
+                recovery.epochs[name] = offsets[name]
+        for name in recovery.lacks:
+            yield from _begin(context, channel, name, recovery.epochs.get(name))
+
+
+def _begin(context: Context, channel: Derived, name: str, at: Offset | None) -> Change[None]:
+    """Begin an epoch at and below a filter. Where that is impossible, the gap has no known end."""
+    first, _ = channel.recovery.lacks[name]
+    gaps.report(context, channel, Cause.INPUT_LOST, name, first, None if at is None else at[1] - 1)
+    calls: Calls = []
+    for step in _recovered(context, channel) if at is not None else ():
+        if isinstance(step, Partitioner) or step.root is not channel.root:
+            gaps.report(context, step, Cause.INPUT_LOST, name, first)
+        elif at is not None and not (step.sequenced or isinstance(step, JoinBranch)):
+            step.recovery.epochs[name] = at
+            for stage in step.stages.values():
+                if stage.node in context.members and stage.id > step.recovery.fenced:
+                    calls.append((stage.node, BeginEpoch(stage.id, name, at)))
+    if calls:
+        yield from Attempt[object](calls)
+
+
+def _recovered(context: Context, top: Derived) -> Iterator[Derived]:
+    ahead, seen = [top], set[Channel]()
+    for step in ahead:
+        if step.recovery.restarted:
+            yield step
+            ahead += (below := [e for e in context.graph.children(step) if e not in seen])
+            seen.update(below)

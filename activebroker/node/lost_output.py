@@ -1,0 +1,87 @@
+"""Finds what the filters at a process's suppliers lose when the process loses its fabric."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from activebroker.events import Batch
+from activebroker.matching import COUNTED, Chunk
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.stage import Stage
+from activebroker.protocol.flows import Events
+from activebroker.protocol.gaps import Loss
+from activebroker.protocol.specs import NOWHERE, Offsets
+
+Stream = tuple[str, int]  # a supplier, and the number of its stream
+
+
+class LostOutput:
+    def __init__(self, plane: Plane) -> None:
+        self._plane = plane
+        # Stages and flows may end before the node does.
+        self._stages: dict[int, Stage] = {}
+        self._channels: dict[int, str] = {}  # by flow
+        self._severed: dict[int, Offsets] = {}  # by stage: its output when it first lost a flow
+        self._first: dict[tuple[Stream, str], int] = {}  # by stream and channel
+
+    def sever(self, peer: str) -> None:
+        """The flows to a peer carry nothing more."""
+        for stage in self._plane.stages.values():
+            if stage.spec.spooled or (stage.spec.recovers and stage.checkpointer.recovers):
+                continue
+            self._stages[stage.spec.id] = stage
+            for id, flow in stage.outlet.flows.items():
+                self._channels[id] = stage.spec.channel
+                if flow.spec.target == peer:
+                    self._severed.setdefault(stage.spec.id, dict(stage.outlet.offsets))
+                    self._note_items(stage, flow.waiting)
+
+    def is_output(self, body: Events) -> bool:
+        return any(flow in self._channels for flow, _ in body.to)
+
+    def unconfirmed(self, body: Events, batch: Batch) -> None:
+        """A message with this batch may not have arrived."""
+        for flow, _ in body.to:
+            if (channel := self._channels.get(flow)) is not None:
+                self._note((body.supplier, body.upto[0]), channel, int(batch.seqs.min()))
+
+    def losses(self) -> dict[Stream, tuple[Loss, ...]]:
+        """All that is lost if the node ends now."""
+        found: dict[Stream, list[Loss]] = {}
+        for id, stage in self._stages.items():
+            outlet, channel, envelope = stage.outlet, stage.spec.channel, stage.spec.envelope
+            # The next node filters these.
+            is_resumed = stage.tables.refs or not stage.spec.input.derived
+            unfinished = [item for _, item in stage.unfinished]
+            in_hand = unfinished[: len(unfinished) - len(stage.inbox.items)]
+            self._note_items(stage, [*in_hand, *stage.output.unsent])
+            self._note_items(stage, () if is_resumed else stage.waiting())
+            for name, at in outlet.offsets.items() if id in self._severed else ():
+                if (then := self._severed[id].get(name, NOWHERE)) < at:
+                    is_seq = outlet.by_seq and then[0] == at[0] and then[1] < COUNTED
+                    self._note((name, at[0]), channel, then[1] if is_seq else 0)
+            if envelope is not None and (envelope.stateful or envelope.shares):
+                for name, at in stage.inlet.received.items():
+                    found.setdefault((name, at[0]), []).append(Loss(channel, 0, of_state=True))
+            for subscriber in outlet.subscribers.values():
+                retained: dict[Stream, Loss] = {}
+                for name, at, item in subscriber.detach():
+                    if isinstance(item, Chunk):
+                        first = max(0, int(item.batch.seqs.min()))
+                        if earlier := retained.get((name, at[0])):
+                            first = min(first, earlier.first)
+                        retained[name, at[0]] = Loss(subscriber.name, first, retained=at)
+                for stream, loss in retained.items():
+                    found.setdefault(stream, []).append(loss)
+        for (stream, channel), first in self._first.items():
+            found.setdefault(stream, []).append(Loss(channel, first))
+        return {stream: tuple(losses) for stream, losses in found.items()}
+
+    def _note_items(self, stage: Stage, items: Iterable[object]) -> None:
+        for item in items:
+            if isinstance(item, Chunk):
+                stream = item.batch.supplier, item.upto[0]
+                self._note(stream, stage.spec.channel, int(item.batch.seqs.min()))
+
+    def _note(self, stream: Stream, channel: str, first: int) -> None:
+        self._first[stream, channel] = max(0, min(first, self._first.get((stream, channel), first)))

@@ -1,0 +1,123 @@
+"""Output that cannot be made again is reported, and new output does not pass for a duplicate."""
+
+import pytest
+from scene_for_tests import FOUND_LOST, Scene, Source
+
+from activebroker.protocol.gaps import ReadGaps
+from activebroker.protocol.requests import OpenSupplier
+from activebroker.simulation.model.filters import All, Count, Twice
+
+
+def numbers(sink):
+    return [each.n for batch in sink.intake.batches for each in batch.contents()]
+
+
+def told(sink):
+    return sorted({(e.cause, e.supplier, e.first, e.last) for e in sink.intake.gaps})
+
+
+def cut_off(scene):
+    """Returns a function that lets east rejoin, and returns its supplier."""
+    net, legacies = scene.net, []
+    net.rejoin = lambda host, left: (legacies.append(left), net.end_process(host))
+    for other in net.hosts:
+        net.network.cut("east", other, 100.0)
+        net.network.cut(other, "east", 100.0)
+
+    def rejoin(before):
+        net.run_until(lambda: legacies)
+        net.run_for(FOUND_LOST)
+        net.network.heal()
+        net.join(host := net.restart("east", legacies[0]))
+        net.run_until(lambda: host.joined)
+        source = Source(host, "A", scene.ask("east", OpenSupplier("x", "A", "east", again=True)))
+        source.published = before.published
+        return source
+
+    return rejoin
+
+
+@pytest.mark.parametrize(
+    ("filter", "unsent", "gaps"),
+    [
+        (All, 0, []),
+        (All, 2, [("output_lost", "A", 3, 4)]),
+        (Twice, 2, [("output_lost", "A", 3, 4)]),
+        (Count, 0, [("state_lost", "A", 0, 2)]),
+    ],
+)
+def test_what_a_filter_at_a_supplier_loses_is_reported(filter, unsent, gaps):
+    scene = Scene(rejoining=True)
+    sink = scene.subscribe("west", scene.derive(filter, "supplier"))
+    (source := scene.supplier("east", "A")).publish(0, 0, 0)
+    scene.net.run_for(3)
+    rejoin = cut_off(scene)
+    for _ in range(unsent):
+        source.publish(0)
+    rejoin(source).publish(0)
+    scene.net.run_for(3)
+    assert set(numbers(sink)) == {0, 1, 2, 3 + unsent}
+    assert told(sink) == gaps
+
+
+@pytest.mark.parametrize("shape", ["plain", "chain", "moved", "lost again"])
+def test_a_filter_that_lacks_input_delivers_its_new_output(shape):
+    scene = Scene(rejoining=True, brokers=("atlanta", "dallas", "reno"))
+    channel = scene.derive(Twice, "atlanta", scene.derive(All, "supplier"))
+    if shape == "chain":
+        channel = scene.derive(Count, "atlanta", channel)
+    sink = scene.subscribe("west", channel)
+    (source := scene.supplier("east", "A")).publish(0, 0)
+    scene.net.run_for(5)
+    source.publish(0, 0, 0)
+    scene.net.run_until(lambda: len(sink.traces) == 10)
+    scene.net.kill("atlanta")
+    source = cut_off(scene)(source)
+    if shape == "moved":
+        scene.move(channel, "hub")
+    if shape == "lost again":
+        scene.net.kill(*scene.places(channel))
+        scene.net.run_for(FOUND_LOST)
+    source.publish(0, 0)
+    scene.net.run_for(3)
+    assert numbers(sink) == sorted([*range(7)] * 2)
+    assert ("input_lost", "A", 2, 4) in told(sink)
+    scene.finish(sink)
+
+
+def device(scene, host, stream=None, seq=0, **how):
+    outlet = scene.ask(host, OpenSupplier("x", "D", host, stream, seq=seq, spool="one", **how))
+    source = Source(scene.host(host), "D", outlet)
+    source.published = seq
+    return source, source.host.node.plane.outlets[outlet].stream
+
+
+def test_new_output_follows_sent_events_that_a_spool_has_dropped():
+    scene = Scene(clients=("east", "west", "north"))
+    sink = scene.subscribe("west", scene.derive(Twice, "atlanta"))
+    source, stream = device(scene, "east")
+    source.publish(0, 0, 0, 0)
+    scene.net.run_until(lambda: len(sink.traces) == 8)
+    scene.net.kill("east")
+    scene.net.kill("atlanta")
+    scene.net.run_for(FOUND_LOST)
+    device(scene, "north", stream, 3, dropped=3, backlog=1)[0].publish(0, 0, 0)
+    scene.net.run_for(3)
+    assert numbers(sink) == sorted([*range(6)] * 2)
+    assert told(sink) == [("input_lost", "D", 0, 3)]
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_subscription_shows_that_a_disk_image_was_restored(is_restored):
+    scene = Scene(clients=("east", "west", "north"))
+    sink = scene.subscribe("west", "x")
+    source, stream = device(scene, "east")
+    source.publish(*[0] * (5 if is_restored else 2))
+    scene.net.run_for(1)
+    scene.net.kill("east")
+    scene.net.run_for(FOUND_LOST)
+    device(scene, "north", stream, 1, backlog=2, unsent=2)[0].publish(0, 0)
+    scene.net.run_for(1)
+    assert numbers(sink) == ([0, 1, 2, 3, 4, 1, 2] if is_restored else [0, 1, 2])
+    assert told(sink) == [("spool_replaced", "D", 1, 1)] * is_restored
+    assert all(each.repeated for each in scene.ask("west", ReadGaps("x")))
