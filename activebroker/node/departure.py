@@ -223,11 +223,12 @@ class Departure:
         for peer in (*self._peers.links, self._context.here):
             self.note_lost(peer)
         self._note(self._events_under_way(left))  # a move may lose those that came to a peer
+        streams = [(name, at[0]) for (_, name), at in left.streams.items()]
         inlets, stages = self._plane.inlets.values(), self._plane.stages.values()
         return replace(
             left,
             unacknowledged=self._unacknowledged,
-            losses=self._lost.losses(),
+            losses=self._lost.losses(streams, self._stages.stopped_at_suppliers.values()),
             bookmarks=self._inlets.bookmarks.left(),
             received={inlet.id: dict(inlet.received) for inlet in inlets if inlet.direct},
             filtered={

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import product
 
 from activebroker.events import Batch
 from activebroker.matching import COUNTED, Chunk
@@ -45,8 +46,14 @@ class LostOutput:
             if (channel := self._channels.get(flow)) is not None:
                 self._note((body.supplier, body.upto[0]), channel, int(batch.seqs.min()))
 
-    def losses(self) -> dict[Stream, tuple[Loss, ...]]:
-        """All that is lost if the node ends now."""
+    def losses(
+        self, streams: Iterable[Stream], stopped: Iterable[str]
+    ) -> dict[Stream, tuple[Loss, ...]]:
+        """All that is lost if the node ends now. The directory may not have learnt that the filters
+        of some channels have `stopped`, and then starts them again."""
+        failed = (each.spec.channel for each in self._stages.values() if each.outlet.error)
+        for stream, channel in product(streams, (*stopped, *failed)):
+            self._note(stream, channel, 0)
         found: dict[Stream, list[Loss]] = {}
         for id, stage in self._stages.items():
             outlet, channel, envelope = stage.outlet, stage.spec.channel, stage.spec.envelope

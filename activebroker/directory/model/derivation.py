@@ -66,6 +66,7 @@ class Recovery:
     horizon: Horizon = field(default_factory=Horizon)  # of a filter with intercept hooks
     # By supplier, input that nobody retains: its first sequence number, and its last offset.
     lacks: dict[str, tuple[int, Offset]] = field(default_factory=dict)
+    owed: Offsets = field(default_factory=dict)  # the rounds that a partitioner had to repeat
     epochs: Offsets = field(default_factory=dict)  # see `recovery/epochs.py`
     repeats: bool = False  # its filter is aligned, was recovered, and has not been reviewed since
     delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has

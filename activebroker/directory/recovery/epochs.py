@@ -10,12 +10,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from activebroker.core.errors import Cause
-from activebroker.directory.engine import gaps
+from activebroker.directory.engine import devices, gaps
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
+from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.roles import JoinBranch, Partitioner
 from activebroker.directory.recovery.hook_horizons import published
+from activebroker.matching import COUNTED
+from activebroker.protocol.devices import ForgetDevice
 from activebroker.protocol.gaps import Loss
 from activebroker.protocol.orders import BeginEpoch
 from activebroker.protocol.requests import OpenSupplier
@@ -52,6 +56,10 @@ def supplier_returned(
 def recovering(context: Context, channel: Derived) -> Change[None]:
     """A filter's earlier places are taken down. They may have seen events of its last epoch."""
     recovery, inputs = channel.recovery, inputs_of(channel)
+    if isinstance(channel, Partitioner) and channel.merges:
+        recovery.owed = {cut.supplier: cut.upto for cut in channel.cuts}
+        for root in upstream(channel):
+            _report_rounds(context, channel, [n for n in root.absent if n not in root.devices])
     lacks = recovery.lacks.items()
     recovery.lacks = {name: e for name, e in lacks if inputs.get(name, NOWHERE) < e[1]}
     names, recovery.epochs = recovery.lacks.keys() | recovery.epochs.keys(), {}
@@ -64,6 +72,35 @@ def recovering(context: Context, channel: Derived) -> Change[None]:
                 recovery.epochs[name] = offsets[name]
         for name in recovery.lacks:
             yield from _begin(context, channel, name, recovery.epochs.get(name))
+
+
+def process_lost(context: Context, node: str) -> None:
+    for root in context.graph.roots:
+        own = (e.supplier for e in root.outlets.values() if e.node == node and not e.spooled)
+        if names := list(filter(None, own)):
+            _give_up(context, root, names)
+
+
+def forget_device(context: Context, body: ForgetDevice) -> Change[None]:
+    yield from devices.forget(context, body)
+    _give_up(context, channel_named(context.graph, body.channel).root, [body.supplier])
+
+
+def _give_up(context: Context, root: Root, names: list[str]) -> None:
+    for channel in context.graph.below(root):
+        if channel.recovery.owed:
+            _report_rounds(context, channel, names)
+
+
+def _report_rounds(context: Context, channel: Derived, names: list[str]) -> None:
+    """A partitioner may have to repeat rounds without these suppliers' events, which only some key
+    groups may have had."""
+    made = channel.checkpoint.outputs if channel.checkpoint else {}
+    if any(made.get(stream, NOWHERE) < at for stream, at in channel.recovery.owed.items()):
+        for name in names:
+            _, had = inputs_of(channel).get(name, NOWHERE)
+            first = had if channel.parent.sequenced and had < COUNTED else 0
+            gaps.report(context, channel, Cause.INPUT_LOST, name, first)
 
 
 def _begin(context: Context, channel: Derived, name: str, at: Offset | None) -> Change[None]:

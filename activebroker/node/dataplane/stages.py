@@ -72,6 +72,7 @@ class Stages:
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
         self.made: Mapping[str, Offsets] = {}  # and how far they had counted their output
         self.unfiltered: dict[str, Sequence[Chunk]] = {}  # see `Legacy`
+        self.stopped_at_suppliers: dict[int, str] = {}  # the channels of such stages
 
     def open(self, spec: StageSpec) -> Stage:
         """Open a stage. Raises ProtocolError if the id is taken."""
@@ -180,6 +181,7 @@ class Stages:
         """Drop a stage; its outlet still sends what it has for its flows. `goes_on`: the filter
         continues elsewhere. Without `unloads`, the caller has the driver drop the filter."""
         self._plane.stopped.pop(id, None)
+        self.stopped_at_suppliers.pop(id, None)
         self.spooled.remove(id)
         if (stage := self._plane.stages.pop(id)) is None:
             return
@@ -519,6 +521,8 @@ class Stages:
             self.remove(outlet.id)
             if stage is not None and outlet.error is not None and not stage.inlet.closing:
                 self._plane.stopped[outlet.id] = outlet.error
+                if not (stage.spec.recovers or stage.spec.spooled):
+                    self.stopped_at_suppliers[outlet.id] = stage.spec.channel
 
     def _set_idle_timer(self, stage: Stage) -> None:
         envelope = stage.spec.envelope

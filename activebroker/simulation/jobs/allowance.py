@@ -106,11 +106,12 @@ class Losses:
             return self.allowance.use(Excuse.UNSAVED)
         return self.allowance.given_up(cause)
 
-    def may_fall_behind(self, own: Publisher) -> bool:
-        """Whether a recovered filter may have made less output than it had sent before, for want of
-        this publisher's events. As much of its next output then passes for duplicates."""
-        continues = self.excuse(own) in (Excuse.AT_SUPPLIER, Excuse.DROPPED)
-        return continues and bool(self._world.deaths.keys() - {own.host})
+    def lost_input(self, own: Publisher) -> list[GapRecord]:
+        """The reports that a recovered filter lacks events of a publisher that continues."""
+        if self.excuse(own) not in (Excuse.AT_SUPPLIER, Excuse.DROPPED):
+            return []
+        gaps = (gap for link in self._chain.links for gap in reported(self._world, link.kind))
+        return [e for e in gaps if e.cause == Cause.INPUT_LOST and e.supplier == own.name]
 
     def may_restart(self, own: Publisher) -> bool:
         """Whether filters may have begun anew with the events of a publisher."""

@@ -4,6 +4,7 @@ import pytest
 from scene_for_tests import FOUND_LOST, Scene, Source
 
 from activebroker.protocol.gaps import ReadGaps
+from activebroker.protocol.numbered import begin_of
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.simulation.model.filters import All, Count, Twice
 
@@ -121,3 +122,42 @@ def test_a_subscription_shows_that_a_disk_image_was_restored(is_restored):
     assert numbers(sink) == ([0, 1, 2, 3, 4, 1, 2] if is_restored else [0, 1, 2])
     assert told(sink) == [("spool_replaced", "D", 1, 1)] * is_restored
     assert all(each.repeated for each in scene.ask("west", ReadGaps("x")))
+
+
+def test_a_numbered_batch_that_a_filter_has_forgotten_is_reported():
+    scene, (stream, first) = Scene(rejoining=True), begin_of(0)
+    sink = scene.subscribe("west", scene.derive(Twice, "supplier"))
+    source, request = scene.supplier("east", "A"), OpenSupplier("x", "N", "east", stream)
+    batch = Source(source.host, "N", scene.ask("east", request))
+    batch.published = first
+    batch.publish(0)
+    scene.net.run_for(1)
+    cut_off(scene)(source)
+    scene.ask("east", request)
+    scene.net.run_for(1)
+    assert [(e.supplier, e.first, e.repeated) for e in sink.intake.gaps] == [("N", first, True)]
+
+
+class Summary(Twice):
+    def enqueue(self, event):
+        self.last = event
+        super().enqueue(event)
+
+    def on_end(self):
+        super().enqueue(self.last)
+
+
+def test_the_end_of_a_state_that_is_behind_its_output_is_reported():
+    scene = Scene()
+    sink = scene.subscribe("west", channel := scene.derive(Summary, "atlanta"))
+    (source := scene.supplier("east", "A")).publish(0, 0)
+    scene.net.run_for(5)
+    source.publish(0)
+    scene.net.run_until(lambda: len(sink.traces) == 6)
+    scene.net.kill("east")
+    scene.net.kill("atlanta")
+    scene.net.run_for(FOUND_LOST)
+    scene.finish(sink)
+    assert numbers(sink) == [0, 0, 1, 1, 2, 2]
+    gaps = scene.ask("west", ReadGaps(channel))
+    assert [(e.cause, e.supplier, e.first) for e in gaps] == [("input_lost", "A", 1)]

@@ -161,6 +161,8 @@ def test_a_supplier_that_dies_with_the_partitioner_costs_only_its_last_events(ki
         job.publish(3)
         job.scene.move(FIRST, MERGER if job.scene.places(FIRST) == [GROUP] else GROUP)
     job.check("A")
+    told = {(each.cause, each.supplier) for each in job.sink.intake.gaps}
+    assert told == ({("input_lost", "B")} if kind in ("Shared", "Aligned", "Window") else set())
     got, expected = job.got("B"), job.expected("B")
     if kind in ("Aligned", "Window"):
         assert got and len(set(got)) == len(got)

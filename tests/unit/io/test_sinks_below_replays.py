@@ -61,6 +61,7 @@ def test_new_events_are_written_whatever_the_replay_makes(
             hub = serve("hub", address, key)
             shop.publish_batch([Order("a", n) for n in (6, 7, 8)])
             until(lambda: system.written[-1].cents == 8)
+            until(lambda: ("replay_differs" in str(fabric.status())) == bool(warning))
     finally:
         hub.stop()
     assert [each.cents for each in system.written] == [0, 1, 3, 4, *repeated, 6, 7, 8]
