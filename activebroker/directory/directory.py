@@ -59,7 +59,7 @@ from activebroker.directory.model.graph import origins
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import Moves
-from activebroker.directory.recovery import dead_letters, stopped_filters
+from activebroker.directory.recovery import dead_letters, epochs, stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
@@ -346,7 +346,7 @@ class Directory:
             case CloseSupplier():
                 return self._channels.close_supplier(body)
             case ForgetDevice():
-                return devices.forget(self.context, body)
+                return epochs.forget_device(self.context, body)
             case Subscribe():
                 return self._channels.subscribe(body)
             case FindLog():
@@ -544,6 +544,7 @@ class Directory:
     def lost(self, node: str) -> None:
         """A member fell silent: all that it had is gone."""
         self._wiring.pushdown.lost(node, self._moves.coming_relays())
+        epochs.process_lost(self.context, node)
         self._membership.lost(node)
         self._shared_objects.review()
 

@@ -113,6 +113,10 @@ class Losses:
         gaps = (gap for link in self._chain.links for gap in reported(self._world, link.kind))
         return [e for e in gaps if e.cause == Cause.INPUT_LOST and e.supplier == own.name]
 
+    def may_fall_behind(self, own: Publisher) -> bool:
+        """Whether the program was told that no new epoch could begin after such a loss."""
+        return any(each.last is None for each in self.lost_input(own))
+
     def may_restart(self, own: Publisher) -> bool:
         """Whether filters may have begun anew with the events of a publisher."""
         is_kept = own.name == BATCHES and self.is_beside(own)
