@@ -13,16 +13,20 @@ PLANTS.add("no epoch begins", Outlet, "begin_epoch")(lambda _: lambda *_: None)
 PLANTS.add("lost output is not reported", LostOutput, "losses")(lambda _: lambda *_: {})
 
 
-@pytest.mark.slow(sample=4, ci=True)
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name, seed):
-    """The second filter's broker dies before a checkpoint, as the supplier is cut off."""
+    """The second filter's broker stores no checkpoint, and dies as the supplier is cut off."""
     scenario = Scenario(
         seed,
         Options(brokers=1, sources=1, sinks=1, rejoining=True, slowest=0.001),
         (Step(0.13, "publish", choice=4, times=10, over=0.03),),
-        (Fault(0.15, "crash", 1), Fault(0.15, "isolate", 2, seconds=25.0)),
+        (
+            Fault(0.1, "cut", 0, 0, 1.0, both=True),
+            Fault(0.15, "crash", 1),
+            Fault(0.15, "isolate", 2, seconds=25.0),
+        ),
         job=Job((Link("map", at_supplier=True), Link("count"))),
     )
     assert found(scenario, PLANTS[name]) is not None
