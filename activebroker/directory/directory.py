@@ -42,7 +42,7 @@ from activebroker.directory.handlers.closings import Closings
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.expected_sinks import ExpectedSinks
 from activebroker.directory.handlers.membership import Membership
-from activebroker.directory.handlers.obstacles import Obstacles, lane_of
+from activebroker.directory.handlers.obstacles import WHOLE, Obstacles, lane_of
 from activebroker.directory.handlers.reconfiguration import describe_filter, reconfigure
 from activebroker.directory.handlers.shared_objects import SharedObjects
 from activebroker.directory.handlers.sources import Sources
@@ -59,7 +59,7 @@ from activebroker.directory.model.graph import origins
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import Moves
-from activebroker.directory.recovery import dead_letters, epochs, stopped_filters
+from activebroker.directory.recovery import catch_up, dead_letters, epochs, stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
@@ -135,7 +135,7 @@ from activebroker.protocol.sources import (
     ExpectSinks,
 )
 from activebroker.protocol.specs import Member
-from activebroker.protocol.stops import OutletFull, StageHalted
+from activebroker.protocol.stops import FlushWaits, OutletFull, StageHalted
 from activebroker.protocol.tables import PinTables, SyncTable
 from activebroker.protocol.timers import DirectoryTimer
 from activebroker.protocol.totals import GatherTotals
@@ -305,6 +305,11 @@ class Directory:
         if self.copies is not None:
             change = stored_requests.recorded(self.context, self._resumption, body, change)
             done = partial(stored_requests.answer, self.context, body, done)
+        if self._upgrades.waiting and (named := self.graph.channels.get(channel_of(body) or "")):
+            if isinstance(body, WHOLE):
+                catch_up.hurry(self.context, named)
+            elif isinstance(body, Subscribe | OpenSupplier | CloseSupplier):
+                catch_up.hurry(self.context, named, catch_up.SHORTLY)
         node = getattr(body, "node", None)
         if node is not None:
             change = self._membership.on_behalf_of(node, change)
@@ -429,6 +434,8 @@ class Directory:
             case "stopped", str(name):
                 ending = stopped_filters.end_subscriptions(self.context, self._wiring, name)
                 self._queue.submit_for(name, ending)
+            case "repaired", str(name):
+                self._queue.submit_for(name, self._upgrades.end_wait(name))
             case "reopened", int(number):
                 for each in self.graph.with_outlet(number):
                     release = stopped_filters.name_wanted(self.context, self._wiring, number)
@@ -510,6 +517,9 @@ class Directory:
             case OutletFull(outlet, name):
                 release = stopped_filters.outlet_full(self.context, self._wiring, outlet, name)
                 self._queue.submit_for(name, release)
+            case FlushWaits(outlet):
+                for each in self.graph.with_outlet(outlet):
+                    catch_up.hurry(self.context, each.root)
             case StateRefused():
                 self._queue.submit_for(body.channel, self._teardown.refused(body))
             case ReviewWanted() | HoldWanted() | IdlenessAsked() | StallSeen():

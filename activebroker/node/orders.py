@@ -13,6 +13,7 @@ from activebroker.core.errors import Cause, PayloadRefused, Unreachable, revive
 from activebroker.core.timeouts import SLOW_STORE, STORE_OPEN_TIMEOUT
 from activebroker.directory.engine.context import Done
 from activebroker.filters import Failure
+from activebroker.filters.pickling.imports import missing_modules
 from activebroker.filters.runners.failure_kinds import samples_of
 from activebroker.filters.shipping.delta import patched
 from activebroker.node.backlogs import Backlogs
@@ -84,6 +85,7 @@ from activebroker.protocol.orders import (
     ReleaseInlet,
     ReportBusy,
     ReportLog,
+    ReportMissingModules,
     ReportNode,
     ReportOffsets,
     ReportSent,
@@ -305,6 +307,10 @@ class Orders:
                 return stage in self._plane.outlets and self._plane.outlets[stage].repeats()
             case ReportUnrepeated(stage):
                 return self._unrepeated(stage)
+            case ReportMissingModules(stage):
+                running = self._plane.stages.get(stage)
+                code = None if running is None else running.spec.envelope
+                return () if code is None else missing_modules(code.body)
             case ReportBehind():
                 return self._stages.behind(order)
             case HoldSupplier():

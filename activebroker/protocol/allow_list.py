@@ -96,6 +96,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         messages.StateRefused,
         stops.StageHalted,
         stops.OutletFull,
+        stops.FlushWaits,
         messages.PeerSuspected,
         messages.CountersChanged,
         letters.LettersPosted,

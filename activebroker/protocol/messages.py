@@ -55,7 +55,7 @@ from activebroker.protocol.routing import (
 from activebroker.protocol.sharing import FromHome, JoinHome, ToHome
 from activebroker.protocol.specs import Checkpoint, Count, Cut, FlowSpec, Member, Offset
 from activebroker.protocol.stage_spec import StageSpec
-from activebroker.protocol.stops import OutletFull, StageHalted
+from activebroker.protocol.stops import FlushWaits, OutletFull, StageHalted
 from activebroker.protocol.tables import PinTables, TablesPinned
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.protocol import (
@@ -269,6 +269,7 @@ ToDirectory = (
     | StateRefused
     | StageHalted
     | OutletFull
+    | FlushWaits
     | ReviewWanted
     | HoldWanted
     | IdlenessAsked
@@ -332,6 +333,7 @@ Body = (
     | StateRefused
     | StageHalted
     | OutletFull
+    | FlushWaits
     | ReviewWanted
     | HoldWanted
     | IdlenessAsked

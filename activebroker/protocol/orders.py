@@ -282,6 +282,14 @@ class ChangeStage(Request, frozen=True):
     answer = bool | str
 
 
+class ReportMissingModules(Request, frozen=True):
+    """Answer with the modules that a stage's filter may import, and that its process lacks."""
+
+    stage: int
+
+    answer = tuple[str, ...]
+
+
 class ReportUnrepeated(Request, frozen=True):
     """Answer, by subscriber, with the offsets that it has and that a recovered stage has not
     reached again. A sink answers for its destination, or with None until it has opened that."""
@@ -484,6 +492,7 @@ Order = (
     | ReportBehind
     | ReportRepeats
     | ReportUnrepeated
+    | ReportMissingModules
     | HoldSupplier
     | Warn
     | ChangeStage

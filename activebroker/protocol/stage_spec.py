@@ -70,6 +70,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     settled: Offsets = {}  # input that it has finished at devices, which may send it again
     awaited: tuple[str, ...] = ()  # subscribers that have yet to join a restarted fabric
     proof: Proof = ""
+    missing: tuple[str, ...] = ()  # modules that its present place lacks too
 
     @property
     def known_as(self) -> str:

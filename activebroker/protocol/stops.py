@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from activebroker.protocol.specs import Request
+from activebroker.protocol.specs import Offsets, Request
 from derivation.protocol import Error, Message
 
 
@@ -16,12 +16,18 @@ class StageHalted(Message, frozen=True):
 
 class StopStage(Request, frozen=True):
     """End a halted stage with its error. If the filter `resumes` after a repair, only subscriptions
-    get the error. The answer is false if the stage had ended already."""
+    get the error. The answer is the offsets of its output, or false if it had ended already."""
 
     stage: int
     resumes: bool
 
-    answer = bool
+    answer = Offsets | bool
+
+
+class FlushWaits(Message, frozen=True):
+    """A node to the directory: a supplier waits for a filter that has been repaired."""
+
+    outlet: int
 
 
 class OutletFull(Message, frozen=True):

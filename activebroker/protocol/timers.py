@@ -7,7 +7,7 @@ from typing import Literal
 DirectoryTimer = (
     tuple[Literal["move", "paths", "reopened"], int]
     | tuple[Literal["lease", "returned", "replay", "recover", "resume", "copies", "sources"], str]
-    | tuple[Literal["tables", "stopped"], str]
+    | tuple[Literal["tables", "stopped", "repaired"], str]
 )
 Timer = (
     Literal["tick", "beat", "blocks", "awaited", "departure"]

@@ -15,6 +15,7 @@ from activebroker.events import JSON, EventType, Misfit, sketch
 from activebroker.events.columns.json_text import JsonValue
 from activebroker.events.columns.kinds import Origin
 from activebroker.events.columns.scalars import Str
+from activebroker.records import binary_fields
 from activebroker.records.block import BadRecord, Decoded
 from activebroker.records.decoding import Parsed
 from activebroker.records.message_fields import added_field, keeps_own, repeats
@@ -119,6 +120,8 @@ class Columns(Parsed):
         target, rows, bad = target_of(type), self.rows, []
         columns: list[pa.Array] | None
         self._report_rounding(target)
+        if target.is_json:
+            binary_fields.note(binary_fields.of_schema(self.batch.schema))
         if is_table_type(type):
             columns, unfit = event_columns(self.batch, type)
             bad = [self._bad(row, f"{unfit[row]}. {_REMEDY}") for row in sorted(unfit)]

@@ -22,6 +22,7 @@ FORMAT = 1  # of a new database
 PROJECTED = 2  # once it has had projected events, which readers of format 1 would take for damaged
 DEVICES = 3  # once it has had `OF_DEVICES`: earlier readers would not wait for an absent device
 NEWEST = 4  # once it has had segments of dead letters, which earlier readers would delete
+KEPT_PLACE = "flag", "keeps place"  # also needs 4: earlier readers would drop the filter's input
 OF_DEVICES = "device", "answer"  # kinds of records
 IN_STORE = b"\xa8in_store\xc3"  # of a `LogSpec`: earlier readers would take its URL for a path
 APPLICATION = int.from_bytes(b"ABdd")
@@ -114,7 +115,7 @@ class Database:
                     each.key[1] == "channel" and IN_STORE in each.value
                 ):
                     self._require(DEVICES)
-                elif each.key[1] == SEGMENT:
+                elif each.key[1] == SEGMENT or each.key[1:] == KEPT_PLACE:
                     self._require(NEWEST)
                 elif PROJECTION_KEY in each.value:
                     self._require(PROJECTED)

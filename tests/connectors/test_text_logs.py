@@ -342,11 +342,20 @@ def test_a_long_record_is_one_dead_letter_across_reads_and_restarts(monkeypatch,
     assert records == {0: "1 a", 2 + rest.count(b"\n"): "3 c\n d"} and len(bad) == 1
 
 
+def test_a_stored_position_inside_an_oversized_record_skips_its_rest():
+    state = json.loads((STORED.with_name("logs_2") / "state.json").read_text())
+    splitter = splitter_for(None, ReadOptions(multiline=r"\d "), state)
+    assert splitter.state["format"]["version"] == 2
+    found, bad = decode(splitter.feed(b" b\n3 c\n", True))
+    assert ([each["line"] for each in found.values()], bad) == (["3 c"], [])
+    assert splitter.state["format"]["version"] == 1
+
+
 def test_a_source_resumes_at_the_stored_position_and_refuses_a_newer_one():
     positions = json.loads((STORED / "positions.json").read_text())
     found = read(SAMPLES[0], positions, cls=JSON, format="syslog", year=2020).events
     assert [(seq, each["time"][:4]) for _, seq, each in found] == [(n, "2021") for n in (2, 3, 4)]
-    positions[""]["cursors"][0]["state"]["format"]["version"] += 1
+    positions[""]["cursors"][0]["state"]["format"]["version"] = 3
     with pytest.raises(ConnectorFailed, match="later release"):
         read(SAMPLES[0], positions, format="syslog")
 

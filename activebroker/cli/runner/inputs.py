@@ -22,6 +22,7 @@ from activebroker.io.files.finisher import FinalSource, PeriodicSource
 from activebroker.io.schemes import source_at
 from activebroker.io.source import ColumnarSource, MeasurableSource
 from activebroker.io.url import BUCKETS, FILE, POSTGRESQL, BuiltInUrl
+from activebroker.records import binary_fields
 from activebroker.records.inferred import keys_of
 from predicate_extract import TRUE, Field, Predicate
 from predicate_extract.algebra.header import HEADER
@@ -57,6 +58,7 @@ class Input(MeasurableSource, ColumnarSource):
         self._is_open = self._is_sampling = self._is_given_up = self._has_ended = False
         self._type: EventType | None = None  # of the channel, if the source was opened without it
         self._retry_at, self._wait, self._reported = 0.0, FIRST_WAIT, ""
+        self._binary: set[str] = set()  # such fields in the sample
 
     @property
     def is_endless(self) -> bool:
@@ -118,7 +120,8 @@ class Input(MeasurableSource, ColumnarSource):
             return
         try:
             self._open_for_json()
-            step()
+            with binary_fields.collecting(self._binary):
+                step()
         except Exception as error:  # noqa: BLE001 - whatever the other system does
             self.close()
             if is_final(error):
@@ -170,6 +173,7 @@ class Input(MeasurableSource, ColumnarSource):
 
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         self._detect_log()
+        binary_fields.note(self._binary)
         self._type = context.type if self._is_sampling else None
         if not self._is_sampling:
             later = {e.partition: e.position for e in self.sampled if e.position is not None}

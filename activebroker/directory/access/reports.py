@@ -22,7 +22,7 @@ from activebroker.protocol.messages import (
     StateRefused,
 )
 from activebroker.protocol.sharing import JoinHome, ToHome
-from activebroker.protocol.stops import OutletFull, StageHalted
+from activebroker.protocol.stops import FlushWaits, OutletFull, StageHalted
 from activebroker.protocol.tables import PinTables
 from activebroker.protocol.watermarks import HoldWanted, IdlenessAsked, ReviewWanted, StallSeen
 from derivation.protocol import Prepared, Refused, Started
@@ -68,7 +68,7 @@ def counts(context: Context, moves: Mapping[int, PlannedMove], source: str, body
             return is_own(gap.channel) or (own is not None and own.node == source)
         case StageHalted(name, stage):
             return is_own(name) or hosts(name, stage)
-        case OutletDrained(id) | OutletFull(id):
+        case OutletDrained(id) | OutletFull(id) | FlushWaits(id):
             outlet = context.outlet(id)
             return outlet is not None and outlet.node == source
         case FlowRefused(node, id, outlet_id):

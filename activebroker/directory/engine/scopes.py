@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from activebroker.directory.model.graph import Graph, origins
-from activebroker.protocol.sources import AddSource, ChangeSource
 from activebroker.protocol.requests import ChangeRequest, Derive, SwitchChannel, channel_of
+from activebroker.protocol.sources import AddSource, ChangeSource
 
 Scope = frozenset[str] | None  # None: the whole fabric
 

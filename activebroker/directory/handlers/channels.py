@@ -46,7 +46,7 @@ from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Sequencer, Sink
 from activebroker.directory.model.type_versions import add_version, widest
 from activebroker.directory.placement.at_supplier import SupplierPlacement
-from activebroker.directory.recovery import epochs, missed_input
+from activebroker.directory.recovery import catch_up, epochs, missed_input
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
@@ -258,6 +258,7 @@ class Channels:
             inlet.incarnation = member.incarnation
         if isinstance(channel, Derived) and body.since is None:
             inlet.had = already_had(channel, inlet.id, body.had, self._context.records.durable)
+            catch_up.subscribing(channel, inlet)
         if body.bookmark is not None:
             bookmarks.subscribing(self._context, channel, inlet, body.bookmark)
         channel.inlets[inlet.id] = inlet
@@ -269,6 +270,7 @@ class Channels:
             yield from self._wiring.remove_inlet(channel, body.inlet)
             raise
         warn_of_unspooled(self._context, channel, inlet)
+        catch_up.subscribed(self._context, channel, inlet)
         return channel.known_as
 
     def find_log(self, body: FindLog) -> Change[LogInfo]:

@@ -128,7 +128,8 @@ def reconfigure(
     if failure is None and isinstance(channel, Merger):
         failure = yield from _change_parts(context, wiring, channel, body, upgrades)
     elif failure is None and body.upgrades and upgrades and upgrades.is_dormant(channel):
-        failure = yield from upgrades.revive(channel, body.envelope, body.patience)
+        is_last = all(map(_selects_as, entry.branches, (each for _, each in body.branches)))
+        failure = yield from upgrades.revive(channel, body.envelope, body.patience, is_last)
     elif failure is None:
         failure = yield from _change(context, wiring, channel, body.envelope, body)
     # While steps have both versions, branches stay wide: they only pass on more than they have to.
@@ -176,10 +177,7 @@ def _change_branches(
 ) -> Change[Failure | None]:
     """Give the branches of a filter other predicates. Returns as `_change` does."""
     for branch, envelope in zip(join.branches, to, strict=True):
-        now = branch.envelope
-        is_same = (envelope.predicate, envelope.tracking) == (now.predicate, now.tracking)
-        is_same &= envelope.projection == now.projection
-        if is_same or branch.next or branch.closed:
+        if _selects_as(branch, envelope) or branch.next or branch.closed:
             continue
         failure = yield from _change(context, wiring, branch, envelope, body)
         if failure is not None and failure.cause == Cause.UNDER_WAY:  # the branch's, not its own
@@ -187,6 +185,12 @@ def _change_branches(
         if failure is not None:
             return failure
     return None
+
+
+def _selects_as(branch: Derived, envelope: Envelope) -> bool:
+    now = branch.envelope
+    is_same = (envelope.predicate, envelope.tracking) == (now.predicate, now.tracking)
+    return is_same and envelope.projection == now.projection
 
 
 def _change_parts(

@@ -15,18 +15,19 @@ from activebroker.core.errors import ActiveBrokerError, Cause
 from activebroker.directory.engine import gaps
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.ledgers import ledger_of
 from activebroker.directory.engine.supplier_notices import retaining_path, trouble_notices
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.upgrades import STAYS, Failure, accept, refusal, will_count
 from activebroker.directory.logs.histories import ask_again
 from activebroker.directory.logs.replays import read_on
 from activebroker.directory.model.channels import Derived
-from activebroker.directory.model.derivation import Next, NoCheckpoint
+from activebroker.directory.model.derivation import CatchUp, Next, NoCheckpoint
 from activebroker.directory.model.output_progress import first_unsaved, unrepeated
 from activebroker.directory.model.parts import CONSUMER, SPARK, Stage
 from activebroker.directory.model.roles import Log, Partitioner
 from activebroker.directory.model.stage_specs import stage_spec
-from activebroker.directory.recovery import dead_letters, missed_input, stopped_filters
+from activebroker.directory.recovery import catch_up, dead_letters, missed_input, stopped_filters
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.filters import Envelope
@@ -62,6 +63,7 @@ class StoppedUpgrades:
         self._teardown = teardown
         self._scheduler = scheduler
         self.resumes = resumes
+        self.waiting: set[str] = set()  # repaired filters that wait for a subscription
 
     def is_parked(self, channel: Derived) -> bool:
         return channel.name in self._scheduler.parked and not self.resumes(channel)
@@ -72,9 +74,11 @@ class StoppedUpgrades:
         return has_state and (channel.stopped or self.is_parked(channel))
 
     def revive(
-        self, channel: Derived, envelope: Envelope, patience: float
+        self, channel: Derived, envelope: Envelope, patience: float, may_wait: bool = False
     ) -> Change[Failure | None]:
-        """Returns what went wrong, None if nothing did."""
+        """Returns what went wrong, None if nothing did. It `may_wait` for a subscription unless
+        the caller needs it to run."""
+        retries = channel.recovery.keeps_place and channel.envelope.on_error == "stop"
         graph, pushdown = self._graph, self._wiring.pushdown
         change = graph.begin_change(channel, envelope)
         failure: Failure | None = Failure(Cause.NO_PLACE, f"{STAYS}: there is no broker for it")
@@ -105,13 +109,21 @@ class StoppedUpgrades:
                 yield from self._reopen(log)
         # Those offsets are sequence numbers, which a subscriber must not compare with counts.
         channel.onward, channel.whole_after = EVERYTHING, None if channel.sequenced else {}
+        waits = retries and may_wait and catch_up.is_awaited(graph, channel)
+        channel.recovery.awaits |= waits
         yield from pushdown.narrow(channel)
         retaining = graph.retaining(channel.parent, channel.name)
         order = (SetPredicate(each.id, channel.name, channel.interest) for each in retaining)
         yield from self._wiring.tidy(zip((each.node for each in retaining), order, strict=True))
         self._scheduler.ask_again(channel.name)
-        lost = f"The filter of channel {channel.name!r} was upgraded"
-        yield from self._teardown.recover(channel, lost, prefers=node)
+        channel.recovery.catch_up = own = CatchUp(node) if retries else None
+        if own and waits:
+            own.due = self._context.now + catch_up.LONGEST
+            self.waiting.add(channel.name)
+            self._scheduler.postpone(channel)
+            self._context.set_timer(("repaired", channel.name), catch_up.LONGEST)
+            return None
+        yield from self._recover(channel, node)
         if stopped:
             yield from self._wiring.connect(channel.parent, graph.feeding_inlets(channel))
             yield from missed_input.report_all(self._context, channel, before)
@@ -119,6 +131,27 @@ class StoppedUpgrades:
         if resumes:  # so that a subscription that follows the call begins after a short backlog
             yield from pushdown.flush(channel, self._context.now + min(patience, CATCH_UP))
         return None
+
+    def end_wait(self, name: str) -> Change[None]:
+        """Start a repaired filter that has waited for a subscription."""
+        self.waiting.discard(name)
+        channel = self._graph.channels.get(name)
+        if not (isinstance(channel, Derived) and (own := channel.recovery.catch_up) and own.due):
+            return
+        own.due, own.is_delivered = 0.0, bool(catch_up.subscriptions(self._graph, channel))
+        if self._scheduler.waits(name):
+            missed_input.report_lost(self._context, channel)
+            missed_input.forget(self._context, channel)
+            catch_up.report_recount(self._context, channel)
+            yield from self._recover(channel, own.node)
+        yield from self._wiring.await_no_more(name)
+
+    def _recover(self, channel: Derived, node: str) -> Change[None]:
+        if own := channel.recovery.catch_up:
+            own.letters = ledger_of(self._context, channel).uncommitted()
+            own.served = {inlet.id for _, inlet in catch_up.subscriptions(self._graph, channel)}
+        lost = f"The filter of channel {channel.name!r} was upgraded"
+        yield from self._teardown.recover(channel, lost, prefers=node)
 
     def _places(self, channel: Derived) -> list[str]:
         """Where it was asked to run, and then the places of any recovery."""

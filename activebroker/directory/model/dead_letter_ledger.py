@@ -139,6 +139,10 @@ class Ledger:
         waiting = (span for span in spans if span.suspended or supplier_in(span.stream) in away)
         return {number for span in waiting for number in span.numbers}
 
+    def uncommitted(self) -> set[int]:
+        """The letters that a recovery would withdraw."""
+        return self.store.among(n for e in self._spans(doubted=False).values() for n in e.numbers)
+
     def unsettled(self, suppliers: Collection[str]) -> tuple[str, ...]:
         """The streams of these suppliers that have failures which are not committed."""
         streams = {span.stream for span in self._spans(doubted=False).values()}
@@ -209,6 +213,26 @@ class Ledger:
         tally.discarded = min(tally.discarded, tally.failed - tally.replayed - len(self.store))
         tally.discarded, tally.doubts = max(0, tally.discarded), True
         self._save()
+
+    def give_up_stream(self, stream: int) -> None:
+        """Keep a stream's letters for a replay, since its supplier no longer has the events."""
+        for name, span in self._spans(doubted=False).items():
+            if span.upto[0] == stream:
+                self._put(SPAN, name, replace(span, doubted=True, settled=True))
+                self.tally.doubts = True
+                self._save()
+
+    def expect_stream(self, stream: int) -> list[int]:
+        """Withdraw those letters, since the supplier is back after all. Returns the sequence
+        numbers of the letters that were replayed or discarded meanwhile."""
+        kept = {n: e for n, e in self._spans().items() if e.settled and e.upto[0] == stream}
+        entries = [entry for span in kept.values() for entry in span.letters]
+        left = self.store.among(entry[3] for entry in entries)
+        for name, span in kept.items():
+            span.doubted = span.settled = False
+            self._put(SPAN, name, span)
+        self.roll_back(lambda span: span in kept.values())
+        return [seq for _, _, seq, number in entries if number not in left]
 
     def suspend(self) -> None:
         """A sink is recovered. Its other system may have committed more than its checkpoint."""

@@ -46,6 +46,17 @@ class NoCheckpoint(Enum):
 
 
 @dataclass(slots=True)
+class CatchUp:
+    """A repaired filter processes its retained input: see `recovery/catch_up.py`."""
+
+    node: str  # where it is to run
+    due: float = 0.0  # when it begins; 0 once it has
+    letters: set[int] = field(default_factory=set)  # whose events it gets again
+    served: set[int] = field(default_factory=set)  # subscriptions with its results, or with a gap
+    is_delivered: bool = False  # it has waited, and a subscription has come
+
+
+@dataclass(slots=True)
 class Recovery:
     """What a filter or relay needs to restart when its node is lost."""
 
@@ -54,6 +65,9 @@ class Recovery:
     stopped: bool = False  # by an error, so that it does not continue anywhere
     keeps_place: bool = False  # although it is stopped: see `recovery/stopped_filters.py`
     error: Error | None = None  # that has stopped it, until its subscriptions have that
+    was_read: bool = False  # it had subscriptions when that error came
+    halted_at: Offsets = field(default_factory=dict)  # its output until then
+    catch_up: CatchUp | None = None
     released: set[int] = field(default_factory=set)  # closed outlets that it is asked to release
     unsaved: bool = False  # its last checkpoint lacks a state that could not be pickled
     trouble: str = ""  # why it keeps no events, as reported to suppliers: see `supplier_notices.py`

@@ -47,7 +47,8 @@ from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.relay_removal import RelayRemoval
 from activebroker.directory.recovery.restart import Refusals, Restart
 from activebroker.directory.recovery.teardown import Teardown
-from activebroker.protocol.orders import ReportNode
+from activebroker.filters.pickling.imports import has_imports
+from activebroker.protocol.orders import ReportMissingModules, ReportNode
 from activebroker.protocol.requests import Move, Offload
 from activebroker.protocol.specs import SINK, UNPLACED, of_suppliers
 from activebroker.protocol.status import NodeStatus
@@ -307,6 +308,7 @@ class Moves:
         context, spools = self._context, {}
         device_filters.check_leaving(context, channel)
         yield from stopped_filters.make_way(context, self._wiring, channel)
+        missing = yield from self._missing_modules(channel, body.patience)
         if body.to == SUPPLIER and is_at_suppliers(channel.parent):
             device_filters.check_fit(context, channel, channel.envelope, nodes)
             spools = {n: self._members[n] for n in nodes if device_filters.has_spool(context, n)}
@@ -314,6 +316,9 @@ class Moves:
         got = yield from device_filters.received(context, channel.wanting if away else ())
         have = {inlet: of_suppliers(offsets, away) for inlet, offsets in got.items()}
         planned = plan_move(self._graph, self._me, channel, nodes, engine, body, spools, have)
+        for node, spec in planned.stages.items():
+            proof = "instance" if missing is None else spec.proof
+            planned.stages[node] = replace(spec, proof=proof, missing=missing or ())
         away += device_filters.forgotten(channel.root) if is_at_suppliers(channel) else []
         device_filters.leaving(context, channel, away, planned.stages)
         self._wiring.greet(planned.pairs())
@@ -322,6 +327,24 @@ class Moves:
             context.recorder.update(channel)
             device_filters.left(context, channel, away)
             device_filters.prune(context, channel.root, planned.old_stages)
+
+    def _missing_modules(self, channel: Derived, patience: float) -> Change[tuple[str, ...] | None]:
+        """The modules that all places of a filter lack, so that a destination may lack them too.
+        None if it runs nowhere. Raises MoveRolledBack."""
+        if not has_imports(channel.envelope.body):
+            return ()
+        calls = self._wiring.to_members((n, ReportMissingModules(id)) for n, id in channel.places)
+        answers = yield from Attempt[tuple[str, ...]](calls, patience)
+        for (node, _), answer in zip(calls, answers, strict=True):
+            if answer is None:
+                raise MoveRolledBack(
+                    f"Channel {channel.name!r} stays where it was: {node!r} does not answer.",
+                    cause=Cause.TIMEOUT if node in self._members else Cause.PROCESS_LOST,
+                    node=node,
+                    channel=channel.name,
+                )
+        lacking = [set(each or ()) for each in answers]
+        return tuple(sorted(set.intersection(*lacking))) if lacking else None
 
     def offload(self, body: Offload) -> Change[None]:
         """Hand a supplier's fan-out, or a part of it, to a relay. Raises as `move` does."""

@@ -20,7 +20,7 @@ from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
 from activebroker.directory.model.roles import JoinBranch, Keeper, Log, Sink
 from activebroker.directory.model.spools import devices_at, is_at_suppliers
-from activebroker.directory.recovery import stopped_filters
+from activebroker.directory.recovery import catch_up, stopped_filters
 from activebroker.events import projection_of
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.letters import (
@@ -181,6 +181,8 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
             "its filter has not had its earlier events in time (is a consumer slow?). Try again",
             Cause.TIMEOUT,
         )
+    if retried := catch_up.replaying(context, channel, body.numbers):
+        return Round(retried, body.after, ledger_of(context, channel).tally.last)
     behind = yield from _behind(context, channel)
     named = set(body.numbers or ())
     upto = ledger_of(context, channel).tally.last if body.upto is None else body.upto

@@ -10,8 +10,10 @@ from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
 from activebroker.directory.engine import gaps
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.ledgers import ledger_of
 from activebroker.directory.engine.supplier_notices import retaining_path, upstream
 from activebroker.directory.model.channels import Derived, Root
+from activebroker.directory.model.dead_letter_ledger import SPAN
 from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.output_progress import first_unsaved
 from activebroker.directory.model.parts import Outlet
@@ -34,6 +36,10 @@ def track(context: Context, channel: Derived) -> None:
 def supplier_opened(context: Context, root: Root, outlet: Outlet, again: bool) -> None:
     """Record a supplier for the stopped filters below its channel."""
     for each in context.graph.below(root):
+        if again and not outlet.spooled and context.records.of(SPAN, each.whole.name):
+            for seq in ledger_of(context, each).expect_stream(outlet.stream):
+                span = outlet.supplier or "", seq, seq
+                gaps.report(context, each, Cause.FILTER_REPAIRED, *span, repeated=True)
         if each.stopped and not each.closed and root in upstream(each):
             earlier = _recorded(context, each, _key(root, outlet))
             if earlier and not again and not _is_retained(context, each, earlier):
@@ -50,9 +56,10 @@ def supplier_released(context: Context, channel: Derived, root: Root, outlet: Ou
 
 def report_lost(context: Context, channel: Derived) -> None:
     """Report the suppliers whose processes have gone with the events that they retained."""
-    for each in _all(context, channel):
-        if not _is_retained(context, channel, each):
+    for key, value in sorted(context.records.of(UNFILTERED, channel.name).items()):
+        if not _is_retained(context, channel, each := decode(value, type=Unfiltered)):
             _report(context, channel, each)
+            context.records.delete(UNFILTERED, channel.name, key)
 
 
 def report_all(context: Context, channel: Derived, firsts: Firsts | None = None) -> Change[Firsts]:
@@ -120,9 +127,23 @@ def _is_retained(context: Context, channel: Derived, supplier: Unfiltered) -> bo
     member = context.members.get(supplier.node)
     is_there = member is not None and member.incarnation == supplier.incarnation
     is_there &= supplier.era == context.graph.era
-    return channel.recovery.keeps_place and (supplier.rereads or is_there)
+    has_place = channel.recovery.keeps_place or not channel.stopped
+    return has_place and (supplier.rereads or is_there)
 
 
 def _report(context: Context, channel: Derived, supplier: Unfiltered) -> None:
     first = first_unsaved(channel, supplier.name, supplier.stream)
     gaps.report(context, channel, Cause.FILTER_STOPPED, supplier.name, first)
+    if not _may_be_on_its_way(context, channel, supplier):
+        ledger_of(context, channel).give_up_stream(supplier.stream)
+
+
+def _may_be_on_its_way(context: Context, channel: Derived, supplier: Unfiltered) -> bool:
+    """Whether a step above may still have the events of a supplier that is gone."""
+    above = [each for each in retaining_path(channel) if isinstance(each, Derived)]
+    if any(isinstance(each.parent, Log) for each in (channel, *above)):
+        return True
+    if supplier.era != context.graph.era:
+        return any(each.checkpoint and each.checkpoint.saved for each in above)
+    is_relayed = any(context.graph.relays_of(root, supplier.name) for root in upstream(channel))
+    return is_relayed or any(each.recovers for each in above)

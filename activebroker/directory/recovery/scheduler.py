@@ -108,9 +108,13 @@ class RecoveryScheduler:
     def any_waits(self) -> bool:
         return bool(self._waiting)
 
-    def park(self, made: Made, why: str) -> None:
+    def postpone(self, made: Made) -> None:
         """Let a filter wait until `recover` is called for it."""
         self._waiting.setdefault(made.name, Search(self._context.now))
+
+    def park(self, made: Made, why: str) -> None:
+        """As `postpone`, for a wait that may be long."""
+        self.postpone(made)
         self.parked[made.name] = why
 
     def refused(self, made: Made, node: str, error: str) -> None:

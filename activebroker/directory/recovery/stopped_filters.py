@@ -29,8 +29,13 @@ from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
-from activebroker.directory.recovery import missed_input
-from activebroker.protocol.orders import AbandonInlet, ForgetSubscriber, ReleaseInlet, Undeploy
+from activebroker.directory.recovery import catch_up, missed_input
+from activebroker.protocol.orders import (
+    AbandonInlet,
+    ForgetSubscriber,
+    ReleaseInlet,
+    Undeploy,
+)
 from activebroker.protocol.roles import FilterRole, PartRole
 from activebroker.protocol.stops import StageHalted, StopStage
 
@@ -54,6 +59,7 @@ def keep_place(context: Context, wiring: Wiring, channel: Derived) -> Change[Non
     outlets = tuple(stage for _, stage in places)
     recovery.stopped = recovery.keeps_place = True
     recovery.fenced, channel.next = max(recovery.fenced, *outlets), None
+    recovery.catch_up = None
     graph.unplace(channel)
     for stage in channel.stages:
         graph.remove_outlet(channel, stage)
@@ -64,9 +70,10 @@ def keep_place(context: Context, wiring: Wiring, channel: Derived) -> Change[Non
         [
             *((node, Undeploy(stage, discard=True)) for node, stage in places),
             *((e.node, ReleaseInlet(e.id, outlets)) for e in channel.wanting if e.makes),
-            *trouble_notices(context, channel, STOPPED),
         ]
     )
+    yield AwaitStored()  # a program may end with the notice, and a restart would drop its letter
+    yield from wiring.tidy(trouble_notices(context, channel, STOPPED))
     for each in retaining_path(channel):
         if isinstance(each, Derived) and (each.next or each.placement.returning):
             yield from make_way(context, wiring, each)
@@ -138,7 +145,10 @@ def halted(
         yield from wiring.tidy([(node, StopStage(body.stage, resumes=False))])
         return
     channel.recovery.fenced = body.stage
-    if (yield from wiring.tidy([(node, StopStage(body.stage, resumes=True))])) != [False]:
+    answers = yield from wiring.tidy([(node, StopStage(body.stage, resumes=True))])
+    if answers != [False]:
+        channel.recovery.was_read = bool(catch_up.subscriptions(graph, channel))
+        channel.recovery.halted_at = next((e for e in answers if isinstance(e, dict)), {})
         channel.recovery.error = body.error
         context.set_timer(("stopped", channel.name), LAST_RESULTS)
         yield from keep_place(context, wiring, channel)

@@ -35,7 +35,7 @@ from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.blocks import of_stream
 from activebroker.filters.state.format import untagged
 
-FORMAT = 1
+FORMAT = 2  # once events have had `verdicts`, which readers of format 1 would ignore
 MAGIC = b"\xabALI"
 Select = Callable[[Envelope, Batch], "Ints | None"]  # the rows that a filter wants; None: all
 
@@ -79,6 +79,7 @@ class Lane(msgspec.Struct):
     consumer: Consumer
     stream: int = 0  # the number of its own output; 0 before the first decision
     frozen: bool = False
+    format: int = 1
 
 
 class Stored(msgspec.Struct, array_like=True):
@@ -415,7 +416,7 @@ class AlignedRunner(FilterRunner):
     def snapshot(self) -> dict[str, bytes]:
         def save(lane: Lane) -> bytes:
             stored = Stored(lane.aligner.save(), lane.consumer.snapshot(), lane.stream, lane.frozen)
-            return MAGIC + bytes([FORMAT]) + msgspec.msgpack.encode(stored)
+            return MAGIC + bytes([lane.format]) + msgspec.msgpack.encode(stored)
 
         lanes = self._lanes.items()
         return {name: of_stream(name, lambda: save(lane)) for name, lane in lanes}  # noqa: B023
@@ -435,7 +436,7 @@ class AlignedRunner(FilterRunner):
                 )
             stored = decoding.decode(memoryview(state)[len(MAGIC) + 1 :], type=Stored)
             lane = self._lane(name)
-            lane.stream, lane.frozen = stored.stream, stored.frozen
+            lane.stream, lane.frozen, lane.format = stored.stream, stored.frozen, format
             lane.aligner.restore(stored.aligner)
             lane.consumer.restore(stored.consumer)
 
@@ -482,6 +483,8 @@ class AlignedRunner(FilterRunner):
         for name, before in old._lanes.items():
             lane = self._lane(name)
             lane.stream, lane.frozen = before.stream, before.frozen
+            is_revised = revise is not None and any(map(len, before.aligner.batches()))
+            lane.format = FORMAT if is_revised else before.format
             lane.aligner.succeed(before.aligner, revise)
             if self.timing.max_lead is None:
                 lane.aligner.merge.guard = msgspec.UNSET

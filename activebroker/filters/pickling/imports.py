@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import FileFinder, ModuleSpec
 from importlib.util import decode_source, find_spec, resolve_name
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from pathlib import Path
 from pkgutil import get_importer
 from types import CodeType, ModuleType
@@ -30,6 +30,7 @@ from activebroker.filters.pickling.origins import is_users_own
 from activebroker.filters.pickling.stable_names import is_ours
 
 FORMAT, MAGIC = 1, b"\xabIMP"
+MOST_MODULES = 1000  # that a broker looks up for one filter
 _TAIL = 5 + len(MAGIC)
 _CATCHING = {"ImportError", "ModuleNotFoundError", "Exception", "BaseException"}
 
@@ -45,6 +46,7 @@ class Imports(msgspec.Struct, frozen=True, omit_defaults=True):
     required: tuple[str, ...] = ()  # other modules, without which every event fails
     possible: tuple[str, ...] = ()  # all modules without which some event may fail
     digest: str = ""  # of the sources, without their comments
+    external: tuple[str, ...] = ()  # all unguarded imports that are not shipped, and their packages
 
     def after(self, pickle: bytes) -> bytes:
         if self == Imports():
@@ -183,17 +185,28 @@ def _summary(
     if any({"sys", "path"} <= set(unit.code.co_names) for unit in units):
         return Imports(sources, digest=digest)  # what it finds is known only when it runs
     mentioned = {name for unit in units for name in unit.code.co_names}
-    required, possible = set(), set()
+    required, possible, external = set(), set(), set[str]()
     for unit, name, statement in found:
         if statement.optional or name == "__main__":
             continue
         if unit.is_entry and statement.leading and _top(name) not in sources:
             required.add(_top(name))
+        external.update(accumulate(name.split("."), "{}.{}".format))
         own = unit.code.co_name
         may_run = not unit.is_named or own in mentioned or own.startswith(("__", "on_"))
         if own != "<module>" and may_run:  # a module's own imports are tried by running it
             possible |= {name, *(sources.keys() & (f"{name}.{e}" for e in statement.names))}
-    return Imports(sources, tuple(sorted(required)), tuple(sorted(possible)), digest)
+    others = tuple(sorted(external - sources.keys()))
+    return Imports(sources, tuple(sorted(required)), tuple(sorted(possible)), digest, others)
+
+
+def missing_modules(data: bytes) -> tuple[str, ...]:
+    """The modules that a pickle's code may import and this process lacks. It imports nothing."""
+    try:
+        names = imports_after(data).external[:MOST_MODULES]
+        return tuple(e for e in names if sys.modules.get(e) is None and _spec(e) is None)
+    except Exception:  # noqa: BLE001 - whatever damaged data or an import hook raises
+        return ()
 
 
 def own_source(name: str) -> Source | None:

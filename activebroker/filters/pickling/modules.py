@@ -52,10 +52,15 @@ class Modules:
             if sys.modules.get(name) is None and find_spec(name) is None:
                 raise ModuleNotFoundError(f"No module named {name!r}", name=name)
 
-    def import_possible(self) -> None:
-        """Import all that the code may need. Raises whatever that raises."""
+    def import_possible(self, excused: Sequence[str]) -> None:
+        """Import all that the code may need. Raises whatever that raises, unless an `excused`
+        module is missing."""
         for name in self.imports.possible:
-            self._import(name)
+            try:
+                self._import(name)
+            except ModuleNotFoundError as error:
+                if error.name not in excused:
+                    raise
 
     def home_of(self, value: type | FunctionType | ModuleType) -> str | None:
         """The name of the shipped module that is this value, or has defined it."""

@@ -24,8 +24,10 @@ from activebroker.io.kafka.logical_types import (
     of_json,
 )
 from activebroker.io.kafka.registry import Reader
+from activebroker.io.kafka.schemas import schemas_of
 from activebroker.io.payloads import Undecodable, UnusableSchema
 from activebroker.io.url import Url
+from activebroker.records import binary_fields
 from activebroker.records.target import target_of
 from activebroker.records.verbatim import SHORT, with_digits
 
@@ -52,6 +54,7 @@ class Debezium:
         )
         self._fields = {key: kind.field(key) for key, kind in self._kinds.items()}
         self._op_field: str | None = url.options.get("op_field")
+        self._schemas: set[int] = set()  # the hashes of those whose binary fields are noted
         self._long: set[str] = set()  # the columns that have had more digits than a float
         sorts = {
             key: re.split("[^a-z]", str(kind.arrow).removeprefix("large_"))[0]
@@ -98,10 +101,12 @@ class Debezium:
                     raise UnusableSchema("unwrap=debezium reads only plain JSON and Avro.")
                 convert = of_avro(schema)
             elif (members := _members(data)).keys() == {"schema", "payload"}:
-                datum, convert = (
-                    with_digits(bytes(members["payload"])),
-                    of_json(bytes(members["schema"])),
-                )
+                text = bytes(members["schema"])
+                datum, convert = with_digits(bytes(members["payload"])), of_json(text)
+                if hash(text) not in self._schemas:
+                    self._schemas.add(hash(text))
+                    for each in schemas_of([data], None, unwraps=True):
+                        binary_fields.note(binary_fields.of_schema(each.exact))
             else:
                 datum, convert = with_digits(data), self._by_class[what]
                 if not self._has_warned:

@@ -24,7 +24,7 @@ from activebroker.io.kafka.settings import SourceOptions
 from activebroker.io.payload_options import protobuf_of
 from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema
 from activebroker.io.url import Url
-from activebroker.records import BadRecord, Block, JsonMessages, Mappings
+from activebroker.records import BadRecord, Block, JsonMessages, Mappings, binary_fields
 from activebroker.records.decoding import Parsed
 from activebroker.records.message_fields import with_members
 from activebroker.records.target import target_of
@@ -70,6 +70,15 @@ class Format:
         target = target_of(type)
         kind = target.kinds.get(target.names.get(options.timestamp or "", ""))
         self._in_millis = kind is not None and pa.types.is_integer(kind.arrow)
+        self._schema_ids: set[bytes] = set()
+
+    def note_binary_fields(self, values: Sequence[bytes | None]) -> None:
+        """Look at each schema in a registry once. `Debezium` does that for schemas in JSON."""
+        framed = {each[:5]: each for each in values if each and not each[0]}
+        for id in framed.keys() - self._schema_ids:
+            for each in schemas_of([framed[id]], self.registry, bool(self.debezium)):
+                self._schema_ids.add(id)
+                binary_fields.note(binary_fields.of_schema(each.exact))
 
     def timestamp(self, millis: int) -> int | str | None:
         """The value of the field that the option `timestamp` names."""
@@ -145,6 +154,9 @@ class Run:
             return JsonMessages(self._values, self._fields or None)
         block, unwraps = self._block(range(len(self._values))), bool(self._options.unwrap)
         block.writer_schemas = partial(schemas_of, self._values, self._format.registry, unwraps)
+        if self._format.registry:
+            pairs = zip(self._values, self._records, strict=True)
+            self._format.note_binary_fields([v for v, e in pairs if type(e) is not Undecodable])
         return block
 
     def faults(self, type: EventType) -> Sequence[BadRecord] | None:

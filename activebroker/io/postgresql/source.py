@@ -25,7 +25,7 @@ from activebroker.io.postgresql.query import Query
 from activebroker.io.postgresql.schema import arrow_schemas
 from activebroker.io.source import MeasurableSource, Position, Records
 from activebroker.io.url import Url
-from activebroker.records import JsonMessages
+from activebroker.records import JsonMessages, binary_fields
 from activebroker.records.shape_schemas import Schemas
 from predicate_extract import TRUE, Predicate
 
@@ -151,6 +151,7 @@ class PostgresSource(MeasurableSource):
         if rows is None:
             self._steps = None
             return []
+        binary_fields.note(e.name for e in self._columns.values() if e.base == "bytea")
         block = JsonMessages([row[0].encode() for row in rows])
         if rows and not self._has_fitted:
             if len(bad := block.decode(self._type, TRUE).bad) == len(rows) >= FIRST_ROWS:

@@ -18,6 +18,7 @@ from activebroker.events.columns.nested import ListOf
 from activebroker.io.postgresql import values
 from activebroker.io.postgresql.database import Column, Database, explaining, quoted
 from activebroker.io.postgresql.rounding import Rounding
+from activebroker.records import binary_fields
 from activebroker.records.natives import item_of
 from activebroker.records.target import Unfit
 
@@ -166,15 +167,16 @@ class Table:
             return [(dict(zip(names, e, strict=True)), False) for e in zip(*texts, strict=True)]
         rows: list[tuple[Row, bool] | str] = []
         tombstones = batch.tombstones
+        base64 = {*self._base64, *binary_fields.of_supplier(batch.supplier)}
         for index, record in enumerate(values.records_of(batch, self._columns, self._omitted)):
             deletes = tombstones is not None and bool(tombstones[index])
             try:
-                rows.append((self._row(record, deletes), deletes))
+                rows.append((self._row(record, deletes, base64), deletes))
             except (Unfit, InvalidOption) as error:
                 rows.append(str(error))
         return rows
 
-    def _row(self, record: dict[str, Any] | Exception, deletes: bool) -> Row:
+    def _row(self, record: dict[str, Any] | Exception, deletes: bool, base64: set[str]) -> Row:
         if isinstance(record, Exception):
             raise Unfit(str(record))
         for name in self._key:
@@ -186,7 +188,7 @@ class Table:
             new = ((n, v) for n, v in record.items() if v is not None and self._lacks(n))
             self._add({n: self._types.get(n) or values.type_of_value(v) for n, v in new})
         row = {
-            name: values.text_of(value, column, name in self._base64)
+            name: values.text_of(value, column, name in base64)
             for name, value in record.items()
             if (column := self._columns.get(name)) and name not in self._omitted
             if not (value is None and column.not_null and column.has_default)

@@ -21,6 +21,7 @@ from activebroker.node.effects import Reply, RequiredLog, ResumeOutlet
 from activebroker.protocol.numbered import is_batch
 from activebroker.protocol.orders import ClosingNotice, FilterNotice, LogNotice
 from activebroker.protocol.specs import NOWHERE
+from activebroker.protocol.stops import FlushWaits
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +59,9 @@ class Syncs:
             if outlet.progress:  # a source would commit a position beyond it
                 outlet.send_progress()
                 self._plane.touch(outlet_id)
+            if outlet.was_held_up and not outlet.is_source:
+                outlet.was_held_up = False
+                self._context.send(self._context.directory, FlushWaits(outlet_id), ())
             self._add(id, outlet)
             self.go_on(outlet)
 
@@ -169,7 +173,7 @@ class Syncs:
     def _note_filter(self, outlet: Outlet, notice: FilterNotice) -> None:
         required, name = self._logs.setdefault(outlet.id, {}), notice.filter
         known = required.get(name)
-        outlet.stopped_below.pop(name, None)
+        outlet.was_held_up |= outlet.stopped_below.pop(name, None) is not None
         if notice.retained_for:
             outlet.stopped_below[name] = notice.retained_for
         elif notice.lost:

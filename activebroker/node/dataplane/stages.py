@@ -155,8 +155,8 @@ class Stages:
         for ended in self._ends.pop(id, ()):
             ended(failure)
 
-    def stop(self, order: StopStage) -> bool:
-        """End a halted stage. Returns whether there was one."""
+    def stop(self, order: StopStage) -> Offsets | bool:
+        """End a halted stage. Returns the offsets of its output; False if there was none."""
         stage = self._plane.stages.get(order.stage)
         if stage is None or stage.outlet.ended or (error := stage.termination.error) is None:
             return False
@@ -168,7 +168,7 @@ class Stages:
         self._plane.touch(order.stage)
         if order.resumes:
             self.remove(order.stage, goes_on=True)
-        return True
+        return dict(stage.outlet.offsets)
 
     def discard(self, id: int) -> None:
         """Drop a stage with all that its outlet still has: another place makes that again."""

@@ -22,7 +22,7 @@ def prove(runner: FilterRunner, payload: Payload, spec: StageSpec) -> None:
         if spec.proof:
             WATCH.get().hook("on_start", runner.warm_up)
         if spec.proof == "imports" and modules is not None:
-            WATCH.get().hook("on_start", modules.import_possible)
+            WATCH.get().hook("on_start", modules.import_possible, spec.missing)
     except Exception as error:
         remedy = "Give that place what the filter needs, or choose another"
         if isinstance(error, ImportError):

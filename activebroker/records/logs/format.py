@@ -23,7 +23,7 @@ from activebroker.records.regexes import for_arrow
 from activebroker.records.spans import Bools, Ints
 from activebroker.records.text_lines import BANNER_LINES
 
-VERSION = 1
+VERSION = 2  # only with `skips`: readers of version 1 would take the rest for a record
 _FIRST_END = re.compile(rb"[^\r\n]*+(?:\r*+\n|(\r++).)", re.DOTALL).match
 
 
@@ -52,8 +52,8 @@ class LogFormat(LinesFormat):
 
     @property
     def state(self) -> dict[str, Any]:
-        state = super().state | {"version": VERSION, "cr": self._cr, "first": self._first}
-        return state | {"skips": True} if self._skips else state
+        state = super().state | {"version": 1, "cr": self._cr, "first": self._first}
+        return state | {"version": VERSION, "skips": True} if self._skips else state
 
     def split(self, text: bytes, final: bool) -> tuple[Block | None, int]:
         if self._cr is None and (found := _FIRST_END(text)):

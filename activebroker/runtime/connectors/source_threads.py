@@ -18,6 +18,7 @@ from activebroker.io.schemes import SOURCES, source_at
 from activebroker.node.inputs import Input
 from activebroker.protocol.sources import StartSource
 from activebroker.protocol.specs import Member
+from activebroker.records import binary_fields
 from activebroker.runtime.connectors.factory import OWN, unpack
 from activebroker.runtime.requests import Requests
 from activebroker.transport import Transport
@@ -101,6 +102,7 @@ class _Host:
         return source, registry.resolve(self._order.type)
 
     def run(self, reader: Reader) -> None:
+        binary_fields.begin(self._order.spec.name, self._order.spec.id)
         for seconds in reader.run():
             if seconds:
                 self._awake.wait(seconds)

@@ -62,11 +62,26 @@ def test_a_move_is_rolled_back_if_the_filter_cannot_run(fabric, make, tmp_path, 
         assert next(iter(events)).content == {"n": 0}
         file.unlink()
         monkeypatch.delitem(sys.modules, "fraud_model")
+        # Both brokers are in this process, and only the destination is to lack the module.
+        monkeypatch.setattr("activebroker.node.orders.missing_modules", lambda code: ())
         with pytest.raises(ab.errors.MoveFailed, match="fraud_model"):
             scored.move(to="atlanta")
         shop.publish({"n": 1})
         assert next(iter(events)).content == {"n": 1}
     assert not len(scored.errors)
+
+
+@pytest.mark.parametrize("at", ["atlanta", "supplier"])
+@pytest.mark.parametrize("upgrades", [False, True])
+def test_a_destination_may_lack_what_the_origin_lacks(fabric, at, upgrades):
+    orders = fabric.channel("orders", ab.Json)
+    scored = orders.derive((lambda order: True) if upgrades else lazily, at=at)
+    scored.upgrade(lazily)
+    scored.move(to="dallas")
+    with scored.subscribe(timeout=30) as events, orders.supplier() as shop:
+        scored.move(to="supplier")
+        shop.publish({"n": 1})
+        assert next(iter(events)).content == {"n": 1}
 
 
 def test_a_filter_whose_every_event_would_fail_is_refused(fabric):

@@ -280,7 +280,7 @@ def test_a_stored_state_continues_and_a_newer_one_is_refused_as_newer():
         *((3, "timer"), (4, ""), (5, ""), (7, "timer"), (8, "timer"), (9, ""), (12, "timer"))
     ]
     assert driven.late == [("a", 2)]
-    (error,) = driven.move({"": state[:4] + b"\x02" + state[5:]})
+    (error,) = driven.move({"": state[:4] + b"\x03" + state[5:]})
     assert "newer than this release" in error
 
 

@@ -239,7 +239,7 @@ def test_the_log_of_a_stopped_filter_continues_with_it_and_keeps_its_groups(tmp_
             stack.close()
             fabric = stack.enter_context(fabric_in(tmp_path))
         fabric.channel("sums", Order).upgrade(Sum)
-        assert pay(fabric, 4) == [7]
+        assert pay(fabric, 4) == [7 if restarts else 3]  # a retained event comes first
         with fabric.channel("sums").subscribe(name="books", timeout=10) as events:
             due = [3, 7] if restarts else [3, 3, 7]  # the failed event ends with its process
             assert cents(events, len(due)) == due

@@ -38,6 +38,7 @@ class Retention(FlowControl):
         self.logs: dict[str, bool] = {}  # of a spooled supplier's channel; False: it is lost
         self.beside: dict[str, Self] = {}  # by subscriber, the outlets of stages at this node
         self.stopped_below: dict[str, tuple[str, ...]] = {}  # see `FilterNotice.retained_for`
+        self.was_held_up = False  # by one of those, since the last flush
         self.projector: Projector | None = None
         self.sets: SetIndexes | None = None
 

@@ -1,0 +1,92 @@
+"""Delays the catch-up of a repaired filter until its program has subscribed again.
+
+The error has ended the subscriptions, and a stopped filter takes no new one. Without the delay, the
+results of the failed event and of those after it would reach none. The filter waits as one without
+a place does, so a restart of the fabric ends the delay too.
+"""
+
+from __future__ import annotations
+
+from itertools import product
+
+from activebroker.core.errors import Cause
+from activebroker.directory.engine import gaps
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.ledgers import ledger_of
+from activebroker.directory.model.channels import Channel, Derived, Inlet
+from activebroker.directory.model.derivation import CatchUp
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.output_progress import first_unsaved
+from activebroker.directory.model.roles import Log, Sink
+from activebroker.protocol.specs import later
+
+LONGEST = 5.0  # seconds
+SHORTLY = 0.25  # seconds in which further subscriptions may follow
+
+
+def is_awaited(graph: Graph, channel: Derived) -> bool:
+    """Whether a filter has no subscription, and has either lost one or has no log and no sink."""
+    has_store = any(isinstance(each, Log | Sink) for each in graph.below(channel))
+    return not subscriptions(graph, channel) and (channel.recovery.was_read or not has_store)
+
+
+def subscriptions(graph: Graph, top: Derived) -> list[tuple[Channel, Inlet]]:
+    """The subscriptions at and below a channel, except those that start in a log's past."""
+    inlets = ((each, inlet) for each in graph.subtree(top) for inlet in each.inlets.values())
+    return [(each, inlet) for each, inlet in inlets if inlet.makes is None and inlet.log is None]
+
+
+def hurry(context: Context, channel: Channel, within: float = 0.0) -> None:
+    """Shorten the delays in a channel's family."""
+    for each in context.graph.below(*context.graph.family(channel)):
+        if (own := each.recovery.catch_up) and own.due and own.due > context.now + within:
+            own.due = context.now + within
+            context.set_timer(("repaired", each.name), within)
+
+
+def subscribing(channel: Derived, inlet: Inlet) -> None:
+    """Let a subscription to a waiting filter begin with the event that has failed."""
+    if (own := channel.recovery.catch_up) and own.due:
+        inlet.had = later(inlet.had, channel.recovery.halted_at)
+
+
+def report_recount(context: Context, channel: Derived) -> None:
+    """Report where such a subscription skips results by their count, which new code may change."""
+    last = channel.checkpoint
+    saved = last.outputs | {each.supplier: each.upto for each in last.saved} if last else {}
+    for inlet in () if channel.sequenced else channel.wanting:
+        for (name, at), repeated in product(inlet.had.items(), (False, True)):
+            if at > max(saved.get(name, (0, 0)), (at[0], 0)):
+                gap = Cause.FILTER_REPAIRED, name, first_unsaved(channel, name, at[0])
+                gaps.report(context, channel, *gap, repeated=repeated, only=inlet)
+
+
+def subscribed(context: Context, channel: Channel, inlet: Inlet) -> None:
+    """Report a gap to the first subscription after a catch-up that an earlier one has missed."""
+    while isinstance(channel, Derived) and inlet.log is None:
+        own = channel.recovery.catch_up
+        if own and not (own.due or own.served) and channel.recovery.was_read:
+            _report(context, channel, own)
+        channel = channel.parent
+
+
+def replaying(context: Context, channel: Derived, numbers: tuple[int, ...] | None) -> int:
+    """Report a gap to the subscriptions that expect from a replay what a catch-up has processed.
+    Returns the number of letters that have succeeded in a catch-up for a subscription."""
+    count = 0
+    for step in channel.steps:
+        own, step.recovery.catch_up = step.recovery.catch_up, None
+        if own is None or not own.letters:
+            continue
+        if own.is_delivered:
+            named = own.letters if numbers is None else own.letters.intersection(numbers)
+            count += len(named - ledger_of(context, step).store.among(named))
+        _report(context, step, own)
+    return count
+
+
+def _report(context: Context, step: Derived, own: CatchUp) -> None:
+    for channel, inlet in subscriptions(context.graph, step):
+        if inlet.id not in own.served:
+            own.served.add(inlet.id)
+            gaps.report(context, channel, Cause.FILTER_STOPPED, only=inlet)
