@@ -57,6 +57,7 @@ class Splitter:
     `state` continues when it is fed from there."""
 
     modified: float | None = None  # when its file was last written, which tells the year of a log
+    saves_cuts = False  # see `has_cut`
 
     def __init__(
         self,
@@ -102,6 +103,7 @@ class Splitter:
             self._format = self._made(name, None)
         if isinstance(self._format, LogFormat):
             self._format.written, self._format.is_quiet = self.modified, self._is_quiet(data)
+            self._format.saves_cuts = self.saves_cuts
         block, used = self._format.split(whole, final)
         rest = len(text) - used
         if rest < 0:
@@ -222,6 +224,12 @@ def splitter_for(
     if format is not None and format not in FORMATS:
         raise ConnectorFailed(f"format {format!r} is unknown; use one of {', '.join(FORMATS)}")
     return Splitter(format, options or ReadOptions(), state, is_log)
+
+
+def has_cut(state: Mapping[str, Any] | None) -> bool:
+    """Whether a timeout has ended the next record. Commit such a state before the next `feed`:
+    after a crash, later lines would join a record that was published without them."""
+    return bool(state and (state.get("format") or {}).get("cut"))
 
 
 def inherited_state(state: Mapping[str, Any] | None, head: bytes, options: ReadOptions) -> Any:

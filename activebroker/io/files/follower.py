@@ -48,7 +48,7 @@ from activebroker.io.files.rotation import View, age, likely_original, original
 from activebroker.io.files.text_reader import head_of
 from activebroker.io.files.tracks import File, Track
 from activebroker.io.source import Position, Records
-from activebroker.records.splitter import inherited_state
+from activebroker.records.splitter import has_cut, inherited_state
 
 POLL = 0.05  # seconds between looks, or ten times as long as a look takes
 MOST_OPEN = 64  # files; an open one is read to its end even if it is deleted
@@ -119,7 +119,9 @@ class Follower(Feed):
         for partition, position in saved.items():
             track = self._tracks.get(partition)
             if track and not track.is_committed and position and position["seq"] >= track.seq:
-                track.is_committed, self._next_look = True, 0
+                is_cut = has_cut(position["cursor"].get("state"))
+                if is_cut or not has_cut(track.current.cursor.state):
+                    track.is_committed, self._next_look = True, 0
 
     def close(self) -> None:
         for file in self._open:
@@ -143,6 +145,8 @@ class Follower(Feed):
         first, file.cursor = track.seq, replace(reader.cursor, name=file.cursor.name)
         file.head, file.read_at = reader.head, time.monotonic()
         track.seq += len(piece.block) + piece.skipped
+        is_cut = piece.is_last and has_cut(file.cursor.state) and file.cursor.state != before.state
+        track.is_committed &= not is_cut
         # A record of several lines is read again and again while it waits for its end.
         if piece.size or before.size >= 0 or file.cursor != before:
             found.append(
@@ -153,6 +157,7 @@ class Follower(Feed):
                     first,
                     origin=shown(named(file.cursor.name)),
                     complete=not piece.skipped,
+                    urgent=is_cut,
                 )
             )
         if piece.is_last:

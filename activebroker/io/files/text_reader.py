@@ -29,6 +29,7 @@ from activebroker.io.files.reader import (
 from activebroker.io.files.remote import status_of
 from activebroker.io.files.rotation import original
 from activebroker.records import Splitter, splitter_for
+from activebroker.records.splitter import has_cut
 
 _LINE = 1 << 14  # bytes in which a line ends, as a rule
 _HOLE = bytes(4)  # text in UTF-32 begins with fewer
@@ -49,6 +50,7 @@ class TextReader(Reader):
         self._stream = _content(self._raw, compression)
         self._start, self._is_plain = cursor.offset, compression == "none"
         self._splitter = splitter_of(shown, options, cursor.state)
+        self._splitter.saves_cuts = options.follow
 
     def read(self, demand: Demand, final: bool) -> Piece:
         with about(self.shown):
@@ -64,7 +66,8 @@ class TextReader(Reader):
                 is_last = False
             self._splitter.modified = seen.st_mtime
             block = self._splitter.feed(data, final=is_last and final)
-            if is_last and block is None and self._splitter.holds_record:
+            waits = is_last and block is None and self._splitter.holds_record
+            if waits and not has_cut(self._splitter.state):
                 block = self._splitter.feed(b"")  # this reader may be closed before its next read
         self.is_spent = self._stream.is_spent
         if self._fed < HEAD:

@@ -49,7 +49,7 @@ class Track:
     current: File  # the one whose records get the next numbers
     since: int  # that of the last file
     seq: int = 0
-    is_committed: bool = True  # its position since it has turned to the current file
+    is_committed: bool = True  # its position since it has turned to this file, or cut a record
     is_leaving: bool = False  # it turns to another file when this one is read
     is_final: bool = False  # then an unterminated last line is a record
     is_ending: bool = False  # then the partition ends

@@ -35,6 +35,7 @@ class LogFormat(LinesFormat):
     written: float | None = None  # when the stream was last written; None for now
     is_quiet = False  # so long ago that the last record counts as whole
     holds_record = False  # which it returns once the stream `is_quiet`
+    saves_cuts = False  # then it first puts the record's end into its state, for a commit
 
     def __init__(
         self, state: Mapping[str, Any] | None, grammar: Grammar, options: ReadOptions, guesses: bool
@@ -49,10 +50,12 @@ class LogFormat(LinesFormat):
         self._cr: bool | None = saved.get("cr")  # whether a lone CR ends a line, as the first
         self._first: str | None = saved.get("first")  # its first date, if that has no year
         self._skips: bool = saved.get("skips", False)  # the rest of a record that is too long
+        self.cut: int = saved.get("cut", 0)  # the size of the next record, if a timeout ended it
 
     @property
     def state(self) -> dict[str, Any]:
         state = super().state | {"version": 1, "cr": self._cr, "first": self._first}
+        state |= {"cut": self.cut} if self.cut else {}
         return state | {"version": VERSION, "skips": True} if self._skips else state
 
     def split(self, text: bytes, final: bool) -> tuple[Block | None, int]:
@@ -63,7 +66,9 @@ class LogFormat(LinesFormat):
         self.holds_record = False
         if self._start and not final and b"\n" in text:
             text = text[: self._whole(text)]
-        return super().split(text, final)
+        block, used = super().split(text, final)
+        self.cut = max(0, self.cut - used)
+        return block, used
 
     def _whole(self, text: bytes) -> int:
         """The number of bytes in whole records."""
@@ -72,13 +77,19 @@ class LogFormat(LinesFormat):
         last = int(starts[begins & (starts < end)].max(initial=0))
         if end - last > spans.MOST_BYTES + 2 or len(text) - end > spans.MOST_BYTES + 1:
             return len(text)
+        if self.cut == end:
+            return end
         may_be_whole = end == len(text) or bool(begins[-1])
+        if may_be_whole and self.is_quiet and self.saves_cuts:
+            self.cut, self.holds_record = self.cut or end, True
+            return last
         self.holds_record = may_be_whole and not self.is_quiet
         return end if may_be_whole and self.is_quiet else last
 
     def _begins(self, text: bytes, starts: Ints, ends: Ints) -> Bools:
         lines = spans.cut(text, starts, ends).view(pa.large_string())  # RE2 takes invalid UTF-8
-        return spans.matches(lines, self._start or "")
+        begins = spans.matches(lines, self._start or "")
+        return begins | (starts == self.cut) if self.cut else begins
 
     def _block(self, text: bytes, size: int) -> Block:
         text, options = text[:size], self._options
