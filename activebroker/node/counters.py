@@ -71,7 +71,6 @@ def _stage(plane: Plane, stage: Stage | Fold) -> StageStatus:
         python_events=stage.counters.python_events,
         emitted_events=stage.outlet.emitted.events,
         lost_events=stage.counters.lost_events,
-        replayed_events=stage.replay.replayed_events,
         late_events=stage.counters.late_events,
         keys=stage.counters.keys,
         cpu_seconds=stage.counters.cpu_seconds + stage.counters.cpu_in_hand,
@@ -82,6 +81,7 @@ def _stage(plane: Plane, stage: Stage | Fold) -> StageStatus:
         return counted
     return replace(
         counted,
+        replayed_events=stage.replay.replayed_events,
         backlog=len(stage.inbox),
         queue_length=stage.inbox.events,
         failure=(stage.problem or stage.outlet.problem) if isinstance(stage, LogStage) else "",

@@ -242,3 +242,11 @@ def test_rows_of_filters_with_checkpoints_on_disk_take_the_short_cut(monkeypatch
     assert not scene.host("atlanta").node.plane.stages.folds
     subscribers = scene.host("east").node.plane.outlets[source.outlet].subscribers
     assert not any(each.retained for each in subscribers.values())
+
+
+def test_the_status_counts_filters_whose_stages_were_dropped():
+    scene, _, source = crowd("supplier", 5)
+    scene.net.run_for(5.0)
+    assert all(isinstance(each, Fold) for each in source.host.node.plane.stages.records())
+    stages = scene.ask("west", ReportStatus()).nodes["east"].stages
+    assert [each.replayed_events for each in stages] == [0] * 5
