@@ -231,11 +231,7 @@ class Departure:
             losses=self._lost.losses(streams, self._stages.stopped_at_suppliers.values()),
             bookmarks=self._inlets.bookmarks.left(),
             received={inlet.id: dict(inlet.received) for inlet in inlets if inlet.direct},
-            filtered={
-                stage.spec.channel: later(stage.inlet.since, stage.checkpointer.inputs)
-                for stage in stages
-                if stage.inlet.direct
-            },
+            filtered=self._filtered(),
             unfiltered=self._stages.unfiltered
             | {
                 stage.spec.channel: stage.waiting()
@@ -252,6 +248,19 @@ class Departure:
                 if (had := later(self._had_before(inlet.id), inlet.received))
             },
         )
+
+    def _filtered(self) -> dict[str, Offsets]:
+        """By channel, the offsets after which the filters here have not had their input."""
+        found: dict[str, Offsets] = {}
+        for stage in (each for each in self._plane.stages.values() if each.inlet.direct):
+            channel, inputs = stage.spec.channel, stage.checkpointer.inputs
+            if stage.outlet.begun:
+                found[channel] = later(stage.inlet.since, inputs)
+            else:  # a move's destination: the origin may have filtered all that does not wait here
+                waiting = reversed(stage.waiting())
+                first = {e.batch.supplier: (e.upto[0], e.batch.first_seq) for e in waiting}
+                found.setdefault(channel, first | inputs)
+        return found
 
     def _had_before(self, inlet: int) -> Offsets:
         """What a subscription had at the node before. A fabric with data directories has the same
