@@ -69,6 +69,7 @@ class Faults:
             if self._answers(host) and host.name not in world.leaving:  # else it gave its name up
                 world.violated("name", f"{host.name} answers, and has lost its name")
             world.silence.excuse(host.name, world.env.now)
+            world.displaced.add(host.name)
 
         # A claim whose answer is lost may have been granted.
         world.claim(host.name, granted, lambda: None, unanswered=partial(granted, None))

@@ -328,7 +328,8 @@ class Allowance:
         if consumer.since is not None:
             return 0 if channel.parent is channel.root else consumer.gaps
         direct = channel.parent is None and not channel.relayed
-        is_cut_off = consumer.host.member.via in self._world.deaths
+        host, world = consumer.host, self._world
+        is_cut_off = host.member.via in world.deaths or host.name in world.displaced
         return consumer.gaps if is_cut_off or not direct or supplier in consumer.strangers else 0
 
     def ahead(self, consumer: Consumer) -> bool:

@@ -41,6 +41,7 @@ class Course:
         self.failing: list[type[fx.Effect]] = []  # of each, the next one fails, wherever that is
         self.refusing: set[str] = set()  # hosts that can load no filter
         self.deaths: dict[str, float] = {}  # hosts of which a process has died, and when the first
+        self.displaced: set[str] = set()  # hosts whose name a claim may have taken while they lived
         self.killers: dict[str, None] = {}  # channels whose filters have killed their hosts
         self.made: dict[str, None] = {}  # channels that users were told they have
         self.parents: dict[str, tuple[str, ...]] = {}  # of channels whose names do not tell
