@@ -51,7 +51,7 @@ class Attempt(Generic[T]):
 class Together:
     """Changes that do not depend on each other, and move nothing: they wait at the same time."""
 
-    changes: list[Change[None]]
+    changes: list[Change[object]]
 
 
 @dataclass(frozen=True, slots=True)

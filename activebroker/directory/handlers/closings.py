@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from typing import cast
 
 from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded
 from activebroker.core.timeouts import CLOSING_GRACE, CLOSING_STALL_TIMEOUT
@@ -139,7 +140,9 @@ class Closings:
         passes = partial(pass_hops, self._graph, moves=self._queue.under_way, patience=patience)
         inner = {source for each in filters for source in each.sources}
         for group in in_groups(each for each in filters if each not in inner):
-            if wait not in self._waits or not all((yield Together([*map(passes, group)]))):
+            if wait not in self._waits:
+                return False
+            if not all(cast("list[bool]", (yield Together([*map(passes, group)])))):
                 return False
         return True
 

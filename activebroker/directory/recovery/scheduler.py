@@ -207,7 +207,7 @@ class RecoveryScheduler:
         budget = self._budget
         trials = [(made, each) for made in lost for each in self._trials(made)]
         if (last := death.last_trial) is None:
-            known = filter(None, map(self._graph.made, self._records))
+            known = (made for name in self._records if (made := self._graph.made(name)))
             there = [*(each for made in known for each in self._trials(made)), *self._closed]
             last = death.last_trial = max((e.since for e in there if e.node == node), default=0.0)
         return [

@@ -18,7 +18,7 @@ from functools import cached_property
 from importlib.util import find_spec, resolve_name
 from pathlib import Path
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from activebroker.filters.pickling.imports import Find, Imports, Source, location_of, own_source
@@ -177,7 +177,7 @@ class _Names(UserDict[str, Any]):
 
 def finder_of(function: FunctionType) -> Find:
     """Finds the modules that a function imports: it may be shipped, or of a folder of rules."""
-    owner = getattr(function.__builtins__.get("__import__"), "__self__", None)
+    owner = getattr(cast("Any", function).__builtins__.get("__import__"), "__self__", None)
     return getattr(owner, "source_of", own_source)
 
 

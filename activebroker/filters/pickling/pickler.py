@@ -30,7 +30,7 @@ from enum import Enum
 from functools import reduce
 from operator import or_
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from weakref import WeakSet
 
 import cloudpickle
@@ -318,7 +318,7 @@ class Finding:
 
     def _set_function_state(self, function: FunctionType, state: Any) -> None:
         internals._function_setstate(function, state)  # which resets those of inner functions
-        function.__globals__["__builtins__"] = function.__builtins__
+        function.__globals__["__builtins__"] = cast("Any", function).__builtins__
 
     def _make(self, make: Any) -> Any:
         def made_or_known(*arguments: Any) -> Any:

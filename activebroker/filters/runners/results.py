@@ -92,7 +92,7 @@ class RunResult:
     uptake: Uptake | None = field(default=None, kw_only=True)  # None: all items are done
     # Of a sink's first run: the offsets up to which its earlier places have committed.
     written: dict[str, tuple[int, int]] | None = field(default=None, kw_only=True)
-    differs: bool = False  # a sink gets other output of a log than it has written
+    differs: bool = field(default=False, kw_only=True)  # a sink gets a log's output anew, changed
     state_lost: bool = field(default=False, kw_only=True)  # before the run, with a worker
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked

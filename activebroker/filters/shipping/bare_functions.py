@@ -28,7 +28,7 @@ def is_bare(filter: object) -> bool:
 
 def in_place_of(old: FilterSpec, function: object, events: EventType) -> object:
     """The filter that has a bare function in place of the old one's. Raises InvalidFilter."""
-    options = {}
+    options: dict[str, typing.Any] = {}
     if isinstance(function, Async):
         options, function = dict(function.options), function.filter
     needs, new = old.given_options.get("needs"), function
