@@ -53,8 +53,9 @@ def supplier_returned(
                 yield from _begin(context, channel, name, begins)
 
 
-def recovering(context: Context, channel: Derived) -> Change[None]:
-    """A filter's earlier places are taken down. They may have seen events of its last epoch."""
+def recovering(context: Context, channel: Derived, is_first: bool) -> Change[None]:
+    """A filter's earlier places are taken down. They may have seen events of its last epoch,
+    unless this is its first recovery: then the epoch began while it had no place."""
     recovery, inputs = channel.recovery, inputs_of(channel)
     if isinstance(channel, Partitioner) and channel.merges:
         recovery.owed = {cut.supplier: cut.upto for cut in channel.cuts}
@@ -62,7 +63,9 @@ def recovering(context: Context, channel: Derived) -> Change[None]:
             _report_rounds(context, channel, [n for n in root.absent if n not in root.devices])
     lacks = recovery.lacks.items()
     recovery.lacks = {name: e for name, e in lacks if inputs.get(name, NOWHERE) < e[1]}
-    names, recovery.epochs = recovery.lacks.keys() | recovery.epochs.keys(), {}
+    unseen = recovery.epochs if is_first else {}
+    names = recovery.lacks.keys() | (recovery.epochs.keys() - unseen.keys())
+    recovery.epochs = unseen
     if names:
         outlets = [each for each in channel.root.outlets.values() if each.supplier in names]
         offsets = yield from published(context, outlets)
@@ -121,9 +124,11 @@ def _begin(context: Context, channel: Derived, name: str, at: Offset | None) -> 
 
 
 def _recovered(context: Context, top: Derived) -> Iterator[Derived]:
+    """The steps from `top` down that have restarted from a checkpoint, or are about to."""
     ahead, seen = [top], set[Channel]()
     for step in ahead:
-        if step.recovery.restarted:
+        is_lost = any(each.node not in context.members for each in step.stages.values())
+        if step.recovery.restarted or (is_lost and step.recovers):
             yield step
             ahead += (below := [e for e in context.graph.children(step) if e not in seen])
             seen.update(below)

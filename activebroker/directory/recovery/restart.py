@@ -165,7 +165,7 @@ class Restart:
         yield from self._wiring.tidy((node, Undeploy(stage, discard=True)) for node, stage in old)
         if made.stopped:  # the nodes have told so by now; it would be stopped again
             return None
-        outlets = tuple(stage for _, stage in old)
+        outlets, is_first = tuple(stage for _, stage in old), not made.recovery.restarted
         if isinstance(made, Derived):
             made.recovery.fenced = max((made.recovery.fenced, *outlets))
             made.recovery.repeats = made.merges
@@ -177,7 +177,7 @@ class Restart:
         if isinstance(made, Derived):
             made.recovery.delivered = reduce(later, received.values(), made.recovery.delivered)
             yield from set_horizon(self._context, made)
-            yield from epochs.recovering(self._context, made)
+            yield from epochs.recovering(self._context, made, is_first)
         feeds = self._feeds(made)
         if isinstance(made, Relay) and not feeds:
             return None
