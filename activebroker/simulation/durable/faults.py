@@ -93,6 +93,8 @@ class DurableFaults(Faults):
                 self._end(broker, seconds)
 
         def left(*_: object) -> None:
+            if host.node is world.directory:  # programs that joined meanwhile lose the fabric too
+                world.excuse_all()
             world.soon(world.random.uniform(0.0, 0.3), end)
 
         world.note("fault", host.name, "is stopped")
