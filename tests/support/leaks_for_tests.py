@@ -17,13 +17,15 @@ def global_state() -> dict[str, object]:
     """Return the settings by name. This runs twice for each test, so it has to be cheap."""
     on_terminate = signal.getsignal(signal.SIGTERM)
     is_from_ray = getattr(on_terminate, "__module__", "").startswith("ray.")  # `ray.init` leaves it
+    on_interrupt = signal.getsignal(signal.SIGINT)
+    is_from_spark = getattr(on_interrupt, "__module__", "").startswith("pyspark.")  # any session
     state: dict[str, object] = {
         "working directory": os.getcwd(),  # noqa: PTH109
         "garbage collector": (gc.isenabled(), gc.get_threshold()),
         "switch interval": round(sys.getswitchinterval(), 4),
         "logging.disable": logging.root.manager.disable,
         "root logger": logging.root.level,
-        "SIGINT": signal.getsignal(signal.SIGINT),
+        "SIGINT": signal.default_int_handler if is_from_spark else on_interrupt,
         "SIGTERM": signal.SIG_DFL if is_from_ray else on_terminate,
     }
     state |= {f"{path} in sys.path": True for path in sys.path if not _is_from_library(str(path))}

@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from activebroker.core import decoding
 from activebroker.core.errors import PayloadRefused
 from activebroker.filters.pickling.origins import is_users_own
 from activebroker.filters.pickling.stable_names import is_ours
@@ -71,7 +72,7 @@ def imports_after(data: bytes) -> Imports:
             format=format,
         )
     size = int.from_bytes(data[-_TAIL : 4 - _TAIL], "little")
-    return msgspec.msgpack.decode(data[-_TAIL - size : -_TAIL], type=Imports)
+    return decoding.decode(data[-_TAIL - size : -_TAIL], type=Imports)
 
 
 class Statement(NamedTuple):
