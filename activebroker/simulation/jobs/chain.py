@@ -74,6 +74,7 @@ class Chain:
         self._programs, self._users, self._world = programs, programs.users, programs.world
         self._changing: set[str] = set()
         self._half_upgraded: set[str] = set()
+        self._homes: dict[str, str] = {}  # the brokers of local logs
         self._codes: dict[str, code.Code] = {}
         for depth, link in enumerate(self.links):
             if link.kind in JOINS:
@@ -157,15 +158,15 @@ class Chain:
         return any(each.kind in JOINS for each in self.links[self.job.live :])
 
     def log(self, parent: str, name: str, place: int) -> Script[None]:
-        home = pick(self._users.brokers, place) or ""
         envelope, spec = code.plain(All, READING), LogSpec(name, 0, compression=place % 2 == 1)
         if (job := self.job).in_store:
             spec = replace(spec, path=f"s3://bucket/{name}", segment_bytes=job.segment_bytes)
             spec = replace(spec, in_store=True, commit_interval=job.commit_interval)
             home = self.brokers(place)[0] if place % 5 else ""
             self._world.add_stored_log(name, spec, READING)
-        else:
-            self._world.make_home(home)
+        else:  # a log below a replay is added late, when a broker may be gone for good
+            homes = self._homes.get(name) or self.brokers(place)[0], *self._users.brokers
+            home = self._homes[name] = next(filter(self._world.make_home, homes))
         yield from self.add(Derive(parent, name, envelope, home, "", log=spec))
 
     def _derive(self, link: Link, depth: int) -> Script[None]:
@@ -177,6 +178,8 @@ class Chain:
         lease = self._world.options.lease or None
         if link.reads == "keys":
             self._world.forwarded.setdefault(link.kind, [])
+        if link.kind in ALIGNED and any(each.fails for each in self.links[:depth]):
+            self._world.replayed.setdefault(link.kind, {})
         if packed.first_half is not None:
             self.at_supplier.add(link.kind)
         places = self._place(link, link.place, link.at_supplier)

@@ -71,7 +71,8 @@ class Checker:
                 batches = world.forwarded.get(link.kind, ())
                 self._listed = {each.trace for batch in batches for each in batch.contents()}
                 letters |= {r.trace for r in rows if r.group in DELETABLE} - self._listed
-            self._expected.append(expect(link, rows, letters, chain.job.jumps))
+            replayed = {trace for trace, was in world.replayed.get(link.kind, {}).items() if was}
+            self._expected.append(expect(link, rows, letters, chain.job.jumps, replayed))
 
     def _published(self, root: str) -> list[Row]:
         return [row for own in self._publishers.all if own.root == root for row in own.sent]

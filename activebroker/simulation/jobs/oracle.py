@@ -1,8 +1,8 @@
 """What each link of a job makes of the published events, in plain Python.
 
-The oracle is told two things about the run: the dead letters of each link, and the events that a
-link has dropped for want of a row in a table. It continues without them, and the checker asks
-whether each had a cause.
+The oracle is told the dead letters of each link, and the events that a link has dropped for want of
+a row in a table. It continues without them, and the checker asks whether each had a cause. It is
+also told the replayed letters, which follow their supplier's other events of the same time.
 """
 
 from __future__ import annotations
@@ -93,14 +93,20 @@ class TableHistory:
         return [n for n, numbers in enumerate(self.versions(None)) if bool(numbers[key]) is has]
 
 
-def expect(link: Link, rows: list[Row], letters: Collection[str], jumps: bool) -> Expected:
+def expect(
+    link: Link,
+    rows: list[Row],
+    letters: Collection[str],
+    jumps: bool,
+    replayed: Collection[str] = (),
+) -> Expected:
     kind, gate = link.kind, first_gate(link.kind)
     found = Expected([], {row.trace: row for row in rows})
     found.unwanted = {row.trace for row in rows if row.gate == gate + UNWANTED}
     found.poisoned = {row.trace for row in rows if row.gate == gate + POISON}
     if kind in ALIGNED:
         found.late = set(_late(rows, jumps))
-        rows = sorted(rows, key=lambda row: (row.n, row.supplier))
+        rows = sorted(rows, key=lambda row: (row.n, row.supplier, row.trace in replayed))
     dropped = found.unwanted.union(letters)
     found.counts = dict(_counts(link, rows, dropped))
     found.rows = [row for row in rows if row.trace not in dropped]

@@ -54,6 +54,8 @@ class Course:
         self.kills = 0  # how many more processes the filters of a job kill
         self.slow: set[str] = set()  # channels whose filters take the option `cost` for an event
         self.forwarded: dict[str, list[Batch]] = {}  # by any run of some channels' filters
+        # For some aligned filters, by trace: whether the event came as a replayed letter.
+        self.replayed: dict[str, dict[str, bool]] = {}
         self.revoked: set[str] = set()  # hosts of members, which do not try to join again
         self.features: set[Feature] = set()  # of a job, as they take effect
         self.met: frozenset[Feature] = frozenset()  # the same, if the job has lost nothing

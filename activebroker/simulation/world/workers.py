@@ -10,6 +10,7 @@ from typing import Protocol
 from msgspec import structs
 
 from activebroker.core.names import member_of
+from activebroker.core.streams import suffix_of
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Failure, Payload
 from activebroker.filters.calls.loop import LOOP
@@ -169,6 +170,8 @@ class Workers:
             for item in work.items if isinstance(work, fx.RunStage) else ():
                 if not isinstance(item, str):
                     self._world.count_fields("filters", executor.spec.channel, item)
+            if isinstance(work, fx.RunStage) and executor.spec.known_as in self._world.replayed:
+                self._note_replays(executor.spec.known_as, work)
             try:
                 answers = self._guarded[work.stage](work)
             except Hangs:
@@ -185,6 +188,13 @@ class Workers:
 
         writes = isinstance(work, fx.AppendLog)
         self._work(work.stage, carry_out, seconds=self._cost(work), writes=writes)
+
+    def _note_replays(self, channel: str, work: fx.RunStage) -> None:
+        is_replay = any(suffix_of(stream) for stream, _ in work.spans)
+        for item in work.items:
+            if not isinstance(item, str) and "trace" in item.columns.column_names:
+                traces = item.columns["trace"].to_pylist()
+                self._world.replayed[channel].update(dict.fromkeys(traces, is_replay))
 
     def _kills(self, failure: Failure) -> bool:
         if self._world.kills and failure.error == "HostCrash: planted":
