@@ -85,6 +85,9 @@ def draw_job(
     options = _options(rng, features)
     links = _Chain(rng, features).draw()
     is_aligned = any(each.kind in ALIGNED for each in links)
+    if is_aligned and options.block and options.slowest > 0.01:
+        # In the smallest blocks, waiting events take more round trips than a move's timeout allows.
+        options = replace(options, block=max(options.block, 200))
     job = Job(
         links,
         suppliers=rng.choice(

@@ -60,9 +60,9 @@ def _(original):
     return lambda context, reader, *others: original(context, None, *others)
 
 
-@PLANTS.add("sync does not wait for the keeper", barrier.Barrier, "_hops")
+@PLANTS.add("sync does not wait for the keeper", barrier, "pass_hops")
 def _(original):
-    return lambda *_: iter(())
+    return lambda graph, keeper, moves, *_: original(graph, keeper, moves, [keeper])
 
 
 @PLANTS.add("a reader is ahead of its supplier's keys", key_holders.Cap, "steps")
@@ -166,6 +166,12 @@ def test_a_job_is_clean(seed):
 @pytest.mark.parametrize("each", kept("job_regressions.jsonl"), ids=named)
 def test_a_job_that_once_found_a_fault(each):
     check(each.scenario)
+
+
+def test_waiting_events_cross_slow_links_in_larger_blocks():
+    drawn = [draw_job(seed, [F.LARGE_STATE, F.WINDOW]).options for seed in range(40)]
+    assert min(each.block for each in drawn if each.slowest > 0.01) == 200
+    assert min(each.block for each in drawn) == 24
 
 
 def test_all_allowed_pairs_are_drawn_and_no_others():
