@@ -6,6 +6,7 @@ import json
 import os
 import secrets
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -173,7 +174,17 @@ def cluster(folder, version=None):
             lines += f"cluster {{name: c, listen: 127.0.0.1:{port}, routes: [{routes}]}}"
             servers.append(stack.enter_context(Nats(home, lines, version=version)))
         until(lambda: any("new metadata leader" in each.log for each in servers), "it has a leader")
+        for server in servers:
+            until(partial(_joins, server), "all servers know the leader")
         yield servers
+
+
+def _joins(server):
+    """Servers that dial each other at once may drop a route for good. A restart dials again."""
+    with suppress(AssertionError):
+        return until(lambda: "metadata leader" in server.log, "it knows the leader", 5)
+    server.restart()
+    return False
 
 
 def replicated(server, name, subject, **config):
