@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from itertools import groupby
 
-from activebroker.core.errors import ActiveBrokerError, Cause, PayloadRefused, Unreachable
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    Cause,
+    FilterStopped,
+    PayloadRefused,
+    Unreachable,
+)
 from activebroker.directory.engine.announcements import announce_first
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
@@ -36,6 +42,7 @@ def deploy(
             yield from announce_first(context, head)
         for step in steps:
             yield from placement.place(step)
+            _check_placed(step)
         for parent, fed in groupby(steps, lambda step: step.parent):
             yield from wiring.connect(parent, [e for one in fed for e in graph.feeding_inlets(one)])
         if whole.closed and (why := max(step.placement.instead for step in steps)):
@@ -52,6 +59,17 @@ def deploy(
     for step in steps:
         step.recovery.derived_at = context.now
     return whole
+
+
+def _check_placed(step: Derived) -> None:
+    """The repair of a filter connects only those beside it that have a stage."""
+    parent = step.parent
+    if step.beside and not step.stages and isinstance(parent, Derived) and parent.stopped:
+        raise FilterStopped(
+            f"The filter of channel {parent.name!r} was stopped, so no filter can start beside it. "
+            "Upgrade it first, or derive at a broker.",
+            cause=Cause.FILTER_STOPPED,
+        )
 
 
 def _add(context: Context, step: Step) -> Derived:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from activebroker.core.names import PARTIAL, is_partial
-from activebroker.directory.model.channels import Channel
+from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Definition
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import free_name
@@ -31,7 +31,7 @@ from activebroker.filters.partitioned.part import KEY_GROUP, MERGER, PARTITIONER
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, SinkRole
-from activebroker.protocol.specs import Partitioning, Replay
+from activebroker.protocol.specs import UNPLACED, Partitioning, Replay
 
 Namer = Callable[[str], str]  # gives a name that no channel and no other step has
 
@@ -69,7 +69,7 @@ def plan_for(
     if body.partial is not None:
         stem = name.removesuffix(f".{body.envelope.name}")  # see `default_name`
         first = named(stem if stem != name and is_partial(stem) else f"{name}.{PARTIAL}")
-        at = parent.home if replay and isinstance(parent, Log) else SUPPLIER
+        at = parent.home if replay and isinstance(parent, Log) else _beside(parent, body.at)
         plan[:1] = _in_halves(plan[0], body.partial, first, at)
     if body.branches:
         plan[:1] = _joined(plan[0], body.branches, inputs, lambda each: named(f"{name}/{each}"))
@@ -105,7 +105,15 @@ def _place_of_partitioner(body: Derive, parent: Channel, durable: bool) -> str:
     if isinstance(parent, Log):
         return parent.home
     is_one = body.envelope.shared or body.envelope.alignment is not None
-    return body.at if is_one or (durable and not parent.recovers) else SUPPLIER
+    return body.at if is_one or (durable and not parent.recovers) else _beside(parent, body.at)
+
+
+def _beside(parent: Channel, otherwise: str) -> str:
+    """A step cannot start beside a filter that runs nowhere, or is on its way to its suppliers."""
+    if not (isinstance(parent, Derived) and parent.recovers):
+        return SUPPLIER
+    is_away = parent.stopped or parent.placement.returning or UNPLACED in dict(parent.places)
+    return otherwise if is_away else SUPPLIER
 
 
 def _in_halves(step: Step, envelope: Envelope, name: str, at: str) -> Plan:
