@@ -17,7 +17,7 @@ from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next, NoCheckpoint
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.roles import Keeper, Log, Partitioner
-from activebroker.directory.recovery import dead_letters, stretches
+from activebroker.directory.recovery import dead_letters, epochs, stretches
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.flows import BEGUN
 from activebroker.protocol.messages import CheckpointStored, CheckpointTaken, CutsMade, CutsStored
@@ -135,6 +135,7 @@ class CheckpointStore:
                 if isinstance(made, Derived):
                     self._goes_on(made, taken.change)
                     stretches.trim(self._context, made)
+                    epochs.checkpointed(made, whole)
                     self._begin_subscribers(made, whole)
                     dead_letters.checkpointed(self._context, made, taken.replayed)
                     if made.shared is not None:

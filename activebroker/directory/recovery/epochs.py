@@ -23,7 +23,7 @@ from activebroker.protocol.devices import ForgetDevice
 from activebroker.protocol.gaps import Loss
 from activebroker.protocol.orders import BeginEpoch
 from activebroker.protocol.requests import OpenSupplier
-from activebroker.protocol.specs import NOWHERE, Offset
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Offset
 
 
 def supplier_returned(
@@ -50,7 +50,7 @@ def supplier_returned(
         elif inputs_of(channel).get(name, NOWHERE) < loss.retained:
             channel.recovery.lacks[name] = loss.first, loss.retained
             if channel.recovery.restarted:
-                yield from _begin(context, channel, name, begins)
+                yield from _begin(context, channel, name, loss.first, begins)
 
 
 def recovering(context: Context, channel: Derived, is_first: bool) -> Change[None]:
@@ -64,17 +64,31 @@ def recovering(context: Context, channel: Derived, is_first: bool) -> Change[Non
     lacks = recovery.lacks.items()
     recovery.lacks = {name: e for name, e in lacks if inputs.get(name, NOWHERE) < e[1]}
     unseen = recovery.epochs if is_first else {}
-    names = recovery.lacks.keys() | (recovery.epochs.keys() - unseen.keys())
-    recovery.epochs = unseen
-    if names:
-        outlets = [each for each in channel.root.outlets.values() if each.supplier in names]
+    # Where an epoch has raised the count is known only from a checkpoint.
+    firsts = {name: at[1] for name, at in recovery.epochs.items() if name not in unseen}
+    firsts |= {name: first for name, (first, _) in recovery.lacks.items()}
+    before, recovery.epochs = recovery.epochs, unseen
+    if firsts:
+        outlets = [each for each in channel.root.outlets.values() if each.supplier in firsts]
         offsets = yield from published(context, outlets)
         for each in outlets:
             # A spool may have sent more before its restart than since.
             if not each.spooled and offsets.get(name := each.supplier or "", NOWHERE) > NOWHERE:
                 recovery.epochs[name] = offsets[name]
-        for name in recovery.lacks:
-            yield from _begin(context, channel, name, recovery.epochs.get(name))
+        for name, first in firsts.items():
+            at = recovery.epochs.get(name)
+            is_same_stream = at is not None and at[0] == before.get(name, at)[0]
+            yield from _begin(context, channel, name, first, at if is_same_stream else None)
+
+
+def checkpointed(channel: Derived, checkpoint: Checkpoint) -> None:
+    """Forget the epochs that a filter has passed, or whose count has reached its subscribers."""
+    recovery = channel.recovery
+    for name, at in list(recovery.epochs.items()):
+        made, had = checkpoint.outputs.get(name, NOWHERE), recovery.delivered.get(name, NOWHERE)
+        is_passed = channel.parent.sequenced and checkpoint.inputs.get(name, NOWHERE) > at
+        if is_passed or made > had or (made == had and not (recovery.away or recovery.awaits)):
+            del recovery.epochs[name]
 
 
 def process_lost(context: Context, node: str) -> None:
@@ -106,9 +120,10 @@ def _report_rounds(context: Context, channel: Derived, names: list[str]) -> None
             gaps.report(context, channel, Cause.INPUT_LOST, name, first)
 
 
-def _begin(context: Context, channel: Derived, name: str, at: Offset | None) -> Change[None]:
+def _begin(
+    context: Context, channel: Derived, name: str, first: int, at: Offset | None
+) -> Change[None]:
     """Begin an epoch at and below a filter. Where that is impossible, the gap has no known end."""
-    first, _ = channel.recovery.lacks[name]
     gaps.report(context, channel, Cause.INPUT_LOST, name, first, None if at is None else at[1] - 1)
     calls: Calls = []
     for step in _recovered(context, channel) if at is not None else ():

@@ -86,6 +86,31 @@ def test_a_filter_that_lacks_input_delivers_its_new_output(shape):
     scene.finish(sink)
 
 
+@pytest.mark.parametrize("is_checkpointed", [False, True])
+def test_a_filter_below_is_lost_again_in_its_new_epoch(is_checkpointed):
+    scene = Scene(rejoining=True, brokers=("atlanta", "dallas", "reno", "miami"))
+    above = scene.derive(Twice, "atlanta", scene.derive(All, "supplier"))
+    sink = scene.subscribe("west", channel := scene.derive(Count, "atlanta", above))
+    (source := scene.supplier("east", "A")).publish(0, 0)
+    scene.net.run_for(5)
+    source.publish(0, 0, 0)
+    scene.net.run_until(lambda: len(sink.traces) == 10)
+    scene.net.kill("atlanta")
+    source = cut_off(scene)(source)
+    assert scene.places(above) != scene.places(channel)
+    if is_checkpointed:
+        source.publish(0)
+        scene.net.run_for(5)
+    scene.net.kill(*scene.places(channel))
+    source.publish(0)
+    scene.net.run_for(FOUND_LOST)
+    source.publish(0)
+    scene.net.run_for(3)
+    reported = {n for e in sink.intake.gaps for n in range(e.first, e.last + 1)}
+    assert reported <= {*range(2, 5 if is_checkpointed else 6)}
+    assert all(numbers(sink).count(n) == 2 for n in {*range(source.published)} - reported)
+
+
 def device(scene, host, stream=None, seq=0, **how):
     outlet = scene.ask(host, OpenSupplier("x", "D", host, stream, seq=seq, spool="one", **how))
     source = Source(scene.host(host), "D", outlet)
