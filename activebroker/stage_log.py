@@ -57,6 +57,10 @@ class StageLog(ABC, Generic[L]):
         return 0 if self._log is None else self._log.nbytes
 
     @property
+    def id(self) -> int:
+        return 0 if self._log is None else self._log._id
+
+    @property
     def dropped(self) -> Offsets:
         return self._search.dropped()
 

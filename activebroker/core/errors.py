@@ -69,6 +69,7 @@ class Cause(StrEnum):
     NO_CHECKPOINT = "no_checkpoint"
     QUARANTINE = "quarantine"  # its budget of deaths is used up
     NO_PLACE = "no_place"  # no process that may run it has taken it
+    LOG_TAKEN = "log_taken"  # another fabric writes the log in its store
     # Gaps
     SLOW_CONSUMER = "slow_consumer"  # `when_slow` has dropped the events
     CONSUMER_AWAY = "consumer_away"  # the subscription's process was cut off from the fabric

@@ -70,6 +70,11 @@ class Appender(ABC):
         """The position after the last event that is committed."""
 
     @property
+    def _id(self) -> int:
+        """A random number that tells this log from others, whatever retention deletes."""
+        return self._tail.header.origin or self._tail.header.salt
+
+    @property
     def nbytes(self) -> int:
         """The size of the segments that are left, up to what is committed."""
         return self._tail.header.bytes_before + self._tail.committed - self._first.bytes_before
@@ -232,6 +237,7 @@ class Appender(ABC):
             versions=tuple(self._versions),
             offsets=self._offsets | self._moved,
             compressed=self._compression,
+            origin=self._id if number else 0,
         )
 
     @abstractmethod

@@ -50,6 +50,7 @@ class Header(msgspec.Struct, frozen=True, omit_defaults=True):
     versions: tuple[TypeDescription, ...]  # of the log's type, as they have come
     offsets: Offsets  # of all suppliers
     compressed: bool = False  # the payloads of its events
+    origin: int = 0  # the log's id, unless that is this segment's salt
 
 
 _header = decoding.decoder(Header)

@@ -189,6 +189,7 @@ class LogState(Struct, frozen=True):
     ends: tuple[StreamEnded, ...] = ()  # of streams, after the last event
     failure: Error | None = None  # why it can only be read; then its offsets are not known
     nbytes: int = 0  # on disk
+    id: int = 0  # see `LogInfo`
 
 
 class StageLoaded(Struct, frozen=True):

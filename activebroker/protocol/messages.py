@@ -205,6 +205,7 @@ class StateRefused(Message, frozen=True):
     channel: str
     stage: int
     error: str
+    is_fenced: bool = False  # another writer has the log
 
 
 class PrepareMove(Message, frozen=True):

@@ -159,6 +159,7 @@ class LogInfo(msgspec.Struct, frozen=True):
     # Of a log in a store, if `FindLog.direct` asks: its URL, and the type as which to read it.
     store: tuple[str, TypeDescription] | None = None
     offsets: Offsets = {}  # if `ReportLog` asks: of the streams that it counts as its input does
+    id: int = 0  # tells it from a log that replaces it; 0 until it has been opened to write
 
 
 PARTITIONS = 101  # of a consumer group; stored positions depend on it

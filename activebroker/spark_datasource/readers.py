@@ -9,7 +9,8 @@ whenever it needs it, also after a restart, when "earliest" and "latest" are oth
 each stored offset also has the `origin` of the query, and the first micro-batch starts there.
 
 A log that was replaced has the same positions. So an offset also has a `checksum` of the header of
-the event at the position `checked`, which the log must still have there.
+the event at the position `checked`, which the log must still have there. Without that event, the
+id of the `log` decides.
 """
 
 from __future__ import annotations
@@ -26,7 +27,14 @@ from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 from pyspark.sql.streaming.datasource import ReadLimit, ReadMaxRows, SupportsTriggerAvailableNow
 from pyspark.sql.types import StructType
 
-from activebroker.core.errors import EventRefused, InvalidOption, NotInLog, UnknownField, suggestion
+from activebroker.core.errors import (
+    EventRefused,
+    InvalidOption,
+    LogUnavailable,
+    NotInLog,
+    UnknownField,
+    suggestion,
+)
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch, TypeDescription
 from activebroker.fabric import Channel
@@ -165,12 +173,13 @@ class StreamReader(_Reader, DataSourceStreamReader, SupportsTriggerAvailableNow)
         if isinstance(limit, ReadMaxRows):
             end = min(end, begin + limit.max_rows)
         if start.get("initial"):
-            start = {"version": VERSION, "origin": begin}
+            start = {"version": VERSION, "origin": begin, "log": self._log_id}
         if end > begin:
             checksum = self._checksum(end - 1)
             self._verify(start)
             if checksum is not None:
                 start = {**start, "checked": end - 1, "checksum": checksum}
+            start = {**start, "log": self._log_id or start.get("log", 0)}
         return {**start, "position": end}
 
     def reportLatestOffset(self) -> Offset:
@@ -191,12 +200,25 @@ class StreamReader(_Reader, DataSourceStreamReader, SupportsTriggerAvailableNow)
     def _verify(self, offset: Offset) -> None:
         """Raises NotInLog if the offset is of another log."""
         at = offset.get("checked")
-        if at is not None and self._checksum(at) not in (None, offset["checksum"]):
+        if at is not None and (checksum := self._checksum(at)) is not None:
+            is_same = checksum == offset["checksum"]
+        else:
+            is_same = offset.get("log", 0) in (0, self._log_id)
+            if not (is_same or self._log_id):
+                raise LogUnavailable(
+                    f"The log of channel {self._options.path!r} is not open, so the query cannot "
+                    "identify it. See `activebroker status`, and start the query again."
+                )
+        if not is_same:
             raise NotInLog(
-                f"The log of channel {self._options.path!r} was replaced: it has another event at "
-                f"position {at:,} than the query has read. Begin with a new checkpoint.",
+                f"The log of channel {self._options.path!r} was replaced: it is not the one that "
+                "the query has read. Begin with a new checkpoint.",
                 self._logged.start,
             )
+
+    @property
+    def _log_id(self) -> int:
+        return 0 if self._info is None else self._info.id
 
     def _checksum(self, at: int) -> int | None:
         """The checksum of an event's header; None if the log does not have the event."""

@@ -386,7 +386,10 @@ class Teardown:
         channel = self._graph.channels.get(body.channel)
         if isinstance(channel, Log):
             runs = body.stage in channel.stages and not self._scheduler.waits(channel.name)
-            if runs and not channel.stopped and (to := next_broker(self._context, channel)):
+            if runs and not channel.stopped and body.is_fenced:
+                # A successor's higher epoch would take the log back from the other fabric.
+                yield from self._shelve(channel, body.error, Cause.LOG_TAKEN)
+            elif runs and not channel.stopped and (to := next_broker(self._context, channel)):
                 lost = f"{channel.home!r} cannot write the log {channel.name!r}"
                 log.warning("%s, so %r tries: %s", lost, to, body.error)
                 self._checkpoints.forget(channel.name)

@@ -57,6 +57,11 @@ class Store(Protocol):
         ...
 
     @property
+    def id(self) -> int:
+        """A number that tells it from other logs; 0 if that is not known."""
+        ...
+
+    @property
     def dropped(self) -> Offsets:
         """How far each supplier had come before the first event that is left."""
         ...
@@ -119,7 +124,7 @@ class LogWriter:
         last = store.read(store.next, store.next, 1)
         ends = tuple(each for each in map(_item, last) if isinstance(each, StreamEnded))
         self._is_open = True
-        return LogState(store.first, store.next, dict(offsets), ends, nbytes=store.nbytes)
+        return LogState(store.first, store.next, dict(offsets), ends, None, store.nbytes, store.id)
 
     def readable(self, failure: Error) -> LogState:
         """What can be read of a log that could not be opened."""

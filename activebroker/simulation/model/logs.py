@@ -58,6 +58,10 @@ class MemoryLog:
         return _after(self.records, self.first)
 
     @property
+    def id(self) -> int:
+        return 0
+
+    @property
     def nbytes(self) -> int:
         return sum(each.batch.nbytes for each in self.records if each.batch is not None)
 

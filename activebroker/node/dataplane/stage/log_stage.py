@@ -53,6 +53,7 @@ class LogStage(Stage):
         self._log, self.is_new = spec.role.log, spec.role.is_new
         self.trouble = ""  # the last failure, until the log has shown that it works
         self.nbytes = 0  # on disk
+        self._id = 0
         self.failure: Error | None = None  # why it has to be opened again
         self._begun = False  # it has been opened here
         # By supplier, a stream whose counts on disk are higher than those of the input, by so much.
@@ -76,7 +77,7 @@ class LogStage(Stage):
         offset = outlet.offsets.get(supplier, NOWHERE)
         known = outlet.offsets.items() if of_all and outlet.opened else ()
         offsets = {name: at for name, at in known if not self._shifts.get(name, NOWHERE)[1]}
-        return LogInfo(outlet.first, outlet.position, offset, self.problem, offsets=offsets)
+        return LogInfo(outlet.first, outlet.position, offset, self.problem, None, offsets, self._id)
 
     def begin_log(self, state: LogState) -> None:
         """Continue after what the log has, even if that is beyond the checkpoint."""
@@ -111,7 +112,7 @@ class LogStage(Stage):
         if any(cursor.early for cursor in self.outlet.cursors.values()):
             self.checkpointer.commit()  # the directory learns where they begin, before it grows
         self.outlet.begin(state)
-        self.nbytes = state.nbytes
+        self.nbytes, self._id = state.nbytes, state.id
         if self._begun:
             self.checkpointer.urge()  # a write that failed may have left some of its items
         self._begun, self.failure = True, None
