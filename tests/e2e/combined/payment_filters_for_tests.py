@@ -65,7 +65,6 @@ class OwnTotals(CardTotals):
 
 class SharedTotals(CardTotals):
     shared = True
-    deterministic = False  # a total depends on how the suppliers interleave
 
 
 def aligned_totals(suppliers):

@@ -35,7 +35,7 @@ def test_a_job_is_right_through_moves_changes_a_kill_and_a_restart(case, request
 
 
 FABRIC = {F.DATA, F.REPLICATION, F.ROUTING, F.WORKERS, F.MEMBERS}
-PATHS = {F.SOURCE, F.RELAY, F.LOG, F.REPLAY, F.SINK}
+PATHS = {F.SOURCE, F.RELAY, F.LOG, F.REPLAY, F.SINK, F.SPOOL}
 FILTERS = {F.KEY_GROUPS, F.JOIN, F.EVENT_TIME, F.WINDOW, F.INTERVAL_JOIN, F.INTERLEAVING, F.RULES}
 PLAYED = FABRIC | PATHS | FILTERS | {F.UPGRADE, F.RECONFIGURE}
 OF_MAPS = {F.MAX_WAIT: 0.5, F.ASYNC: 0.35, F.TABLE: 0.5, F.AS_OF: 0.25, F.TABLE_KEYS: 0.5}
@@ -59,12 +59,12 @@ def draw_job(draw, features):
 
 
 def draw_setup(seed):
-    """Every round has a move and two kills, and a full restart if the fabric can outlive one."""
+    """Every round has a move and two kills, one with a supplier, and a restart if it has data."""
     draw = random.Random(seed)
     forced = [feature for feature in sorted(PLAYED) if draw.random() < FORCED]
     features = draw_features(draw, forced, barred=set(F) - PLAYED)
     job = draw_job(draw, features)
-    steps = ["move", "kill", "kill_any"]
+    steps = ["move", "kill_with_supplier", "kill_any"]
     if (own := random.Random(f"maps {seed}")).random() < 0.4:
         job = own.choice(MAPS)
         features |= with_needs(each for each, chance in OF_MAPS.items() if own.random() < chance)

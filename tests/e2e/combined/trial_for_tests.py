@@ -29,6 +29,7 @@ from jobs_for_tests import (
 )
 from killable_for_tests import NAMES, Cluster
 from payment_filters_for_tests import Card, Payment, limit_of
+from till_for_tests import Till
 
 import activebroker as ab
 from activebroker.simulation.features import F, Feature
@@ -69,6 +70,7 @@ class Reader:
     """Collects a subscription's events in a thread."""
 
     def __init__(self, subscription: ab.Subscription) -> None:
+        self.subscription = subscription
         self._rows: list[Row] = []
         self._error: Exception | None = None
         self.thread = threading.Thread(target=self._read, args=(subscription,), daemon=True)
@@ -98,8 +100,7 @@ class Trial:
         changes = [phase for phase, step in enumerate(setup.steps, 1) if step in CHANGES]
         self.input = Input(self.draw, self.streams, len(setup.steps) + 2, changes)
         self.due = sorted(map(self.job.time, self.job.expected(self.input)))
-        self.version = self.phase = 0
-        self.outages: set[int] = set()  # phases in which the programs lost their fabric
+        self.version = 0
         self.suppliers: dict[str, ab.Supplier] = {}
         self.files: dict[str, Path] = {}
         self.sinks: list[ab.SinkHandle] = []
@@ -116,6 +117,7 @@ class Trial:
         first, *middle, last = self.input.phases
         self.connect()
         self.open_parents()
+        self.open_till()
         stored = len(first) // 2 if F.REPLAY in self.features else 0
         self.publish(first[:stored])
         self.open_table()
@@ -123,7 +125,7 @@ class Trial:
         self.offload()
         self.publish(first[stored:])
         for phase, (step, payments) in enumerate(zip(self.setup.steps, middle, strict=True), 1):
-            self.phase, third = phase, len(payments) // 3
+            third = len(payments) // 3
             self.publish(payments[:third])
             # Well into the phase, or a change could meet earlier payments that still wait.
             self.await_results(before=phase * PHASE + PHASE // 8)
@@ -155,9 +157,22 @@ class Trial:
         self.supplying, self.consuming = (self.join(*each) for each in keys.items())
 
     def join(self, name: str, key: str) -> ab.Fabric:
-        options = {} if F.WORKERS in self.features else {"limits": ab.Policy(threads=True)}
-        fabric = ab.connect(self.cluster.address, key, name=name, zone=self.broker(), **options)
-        return self.stack.enter_context(fabric)
+        return self.stack.enter_context(ab.connect(self.cluster.address, key, **self.options(name)))
+
+    def options(self, name: str) -> dict[str, Any]:
+        limits = {} if F.WORKERS in self.features else {"limits": ab.Policy(threads=True)}
+        return {"name": name, "zone": self.broker(), **limits}
+
+    def open_till(self) -> None:
+        """The eastern suppliers have a process of their own."""
+        key, options = self.cluster.key, self.options("till")
+        if F.MEMBERS in self.features:
+            key = self.fabric.invite("till", role="supplier", channels="*")
+        if F.SPOOL in self.features:
+            options["spool"] = self.folder / "spool"
+        streams = [f"{parent}/east" for parent in self.parents]
+        self.till = Till(self.cluster.address, key, streams, **options)
+        self.stack.callback(self.till.kill)
 
     def open_parents(self) -> None:
         routing = self.draw.choice(POLICIES) if F.ROUTING in self.features else "direct"
@@ -176,7 +191,7 @@ class Trial:
                 name = f"{parent}-file"
                 options = {"name": name, "follow": True, "shared": True}
                 self.channels[parent].add_source(file, at=self.broker(), **options)
-            else:
+            elif name == "west":
                 self.suppliers[stream] = self.supplying.channel(parent, Payment).supplier(name)
             self.names.append(f"{parent}/{name}" if len(self.parents) > 1 else name)
 
@@ -221,6 +236,8 @@ class Trial:
         if F.RELAY in self.features:
             for supplier in self.suppliers.values():
                 supplier.offload(to=self.broker(), timeout=PATIENCE)
+            for stream in self.till.streams:
+                self.till.call(stream, "offload", to=self.broker(), timeout=PATIENCE)
 
     def publish(self, payments: list[Payment], pause: float = 0) -> None:
         for first in range(0, len(payments), BATCH):
@@ -228,6 +245,8 @@ class Trial:
                 if stream in self.files:
                     with self.files[stream].open("a") as file:
                         file.writelines(f"{json.dumps(asdict(payment))}\n" for payment in own)
+                elif stream in self.till.streams:
+                    self.till.publish(stream, own)
                 else:
                     self.suppliers[stream].publish_batch(own)
             time.sleep(pause)
@@ -267,9 +286,21 @@ class Trial:
         self.results.reconfigure(**values, timeout=PATIENCE)
 
     def kill(self) -> None:
-        """A broker that runs the filter, unless the fabric would end with it."""
-        mortal = self.mortal()
-        self.replace(self.draw.choice([n for n in self.places() if n in mortal] or mortal))
+        self.replace(self.victim())
+
+    def kill_with_supplier(self) -> None:
+        """The other suppliers continue meanwhile, and a spool has unacknowledged events."""
+        self.till.secure()
+        if not self.till.has_spool:  # a flush does not wait for plain subscriptions
+            due = {p.at for p in self.till.published if p.cents >= AUDITED}
+            self.wait(
+                lambda: due <= {row["at"] for a in self.audits.values() for row in a.rows()},
+                "the audits have the till's payments",
+            )
+        victim = self.victim()
+        self.till.kill()
+        self.replace(victim)
+        self.till.start()
 
     def kill_any(self) -> None:
         """It may have a relay, a log, a source, a merger or the directory."""
@@ -285,11 +316,15 @@ class Trial:
         self.cluster.start(*names)
         self.await_brokers()
         if set(names) >= set(NAMES if F.REPLICATION in self.features else NAMES[:1]):
-            self.outages.add(self.phase)
             self.consuming.status(timeout=PATIENCE)  # returns when it has rejoined
 
     def broker(self) -> str:
         return self.draw.choice(NAMES)
+
+    def victim(self) -> str:
+        """A broker that runs the filter, unless the fabric would end with it."""
+        mortal = self.mortal()
+        return self.draw.choice([name for name in self.places() if name in mortal] or mortal)
 
     def mortal(self) -> tuple[str, ...]:
         return NAMES if self.features & {F.DATA, F.REPLICATION} else NAMES[1:]
@@ -337,6 +372,8 @@ class Trial:
         published = grouped(lambda p: p["stream"].split("/")[0], map(asdict, self.input.payments))
         for supplier in self.suppliers.values():
             supplier.flush(acknowledged=True)
+        for stream in self.till.streams:
+            self.till.call(stream, "flush", acknowledged=True)
         for name, audit in self.audits.items():
             ends = published[name][-2:]
             self.wait(lambda a=audit, e=ends: all(p in a.rows() for p in e), f"{name} is read")
@@ -361,13 +398,20 @@ class Trial:
         for name, audit in self.audits.items():
             got = self.all_of(audit)
             wanted = [payment for payment in published[name] if payment["cents"] >= AUDITED]
-            assert_same_by(_stream, got, [p for p in wanted if not self.may_miss(p) or p in got])
+            missed = self.reported(audit, published[name])
+            assert_same_by(_stream, got, [p for p in wanted if p["at"] not in missed or p in got])
         assert not (letters := list(self.results.errors)), letters[:3]
         assert not [name for name in NAMES if "Traceback" in self.cluster.log(name)]
 
-    def may_miss(self, payment: Row) -> bool:
-        """A documented limit: a source does not wait for a plain subscription to rejoin."""
-        return payment["stream"] in self.files and payment["at"] // PHASE in self.outages
+    def reported(self, audit: Reader, published: list[Row]) -> set[int]:
+        """The times of a source's payments that a subscription was told it has missed."""
+        read = [payment["at"] for payment in published if payment["stream"] in self.files]
+        return {
+            at
+            for gap in audit.subscription.gaps
+            if gap.cause == "consumer_away" and "-file" in gap.supplier
+            for at in read[gap.first : None if gap.last is None else gap.last + 1]
+        }
 
     def all_of(self, reader: Reader) -> list[Row]:
         self.wait(lambda: not reader.thread.is_alive(), "a subscription has ended")
