@@ -388,6 +388,7 @@ class Teardown:
             runs = body.stage in channel.stages and not self._scheduler.waits(channel.name)
             if runs and not channel.stopped and body.is_fenced:
                 # A successor's higher epoch would take the log back from the other fabric.
+                gaps.report(self._context, channel, Cause.LOG_TAKEN)
                 yield from self._shelve(channel, body.error, Cause.LOG_TAKEN)
             elif runs and not channel.stopped and (to := next_broker(self._context, channel)):
                 lost = f"{channel.home!r} cannot write the log {channel.name!r}"

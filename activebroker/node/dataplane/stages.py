@@ -463,7 +463,8 @@ class Stages:
                 context.effects.append(SetTimer(("batch", spec.id), after))
             if why := stage.refusal:
                 stage.refusal = ""
-                context.send(context.directory, StateRefused(spec.channel, spec.id, why), ())
+                refused = StateRefused(spec.channel, spec.id, why, stage.is_fenced)
+                context.send(context.directory, refused, ())
 
     def _post(self, stage: Stage, gone: bool) -> None:
         """Tell the directory of failures, and of what has come of a replay."""

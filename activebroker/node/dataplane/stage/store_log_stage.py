@@ -29,7 +29,7 @@ class StoreLogStage(LogStage):
     def __init__(self, spec: StageSpec, inlet: Inlet, outlet: LogOutlet) -> None:
         super().__init__(spec, inlet, outlet)
         outlet.retries = True
-        self.refusal = ""  # why another broker should try, until the directory is told
+        self.refusal = ""  # why it gives up, until the directory is told
         self._now = 0.0
         self._commit_at = -math.inf  # when the next commit may begin
         self._gathered = 0  # bytes
@@ -50,6 +50,10 @@ class StoreLogStage(LogStage):
     def problem(self) -> str:
         is_slow = self._now >= self._asked_at + SLOW_STORE or not self._begun
         return self.trouble or (self.silence if is_slow else "")
+
+    @property
+    def is_fenced(self) -> bool:
+        return self.failure is not None and self.failure[0] == LogInUse.__name__
 
     def put(self, free: list[tuple[InFlow, Item | Mark | FlowEnded]]) -> None:
         super().put(free)
@@ -76,7 +80,7 @@ class StoreLogStage(LogStage):
     def begin_log(self, state: LogState) -> None:
         super().begin_log(state)
         self._asked_at = math.inf
-        if not self._begun:
+        if self.is_fenced or not self._begun:
             self._give_up()
 
     def appended(self, first: int, error: Error | None = None) -> None:
@@ -85,12 +89,11 @@ class StoreLogStage(LogStage):
 
     def _fail(self, failure: Error) -> None:
         super()._fail(failure)
-        if self._now >= self._failed_at + STORE_RETURN_TIMEOUT:
+        if self._now >= self._failed_at + STORE_RETURN_TIMEOUT and not self.is_fenced:
             self._give_up()
 
     def _give_up(self) -> None:
-        # A successor's higher epoch would take the log from the writer that has fenced this one.
-        if self.failure is not None and self.failure[0] != LogInUse.__name__:
+        if self.failure is not None:
             self.refusal = self.trouble
 
     def _next(self) -> bool:
