@@ -23,6 +23,7 @@ from activebroker.node.dataplane.flow.projector import CutBuffers
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.outlets import Outlets, Succession
 from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stages import Stages
 from activebroker.node.effects import Depart, EndSupplier, ForgetPeer, Legacy, SetTimer
 from activebroker.node.links.peers import Peers
@@ -34,7 +35,7 @@ from activebroker.protocol.gaps import Loss
 from activebroker.protocol.messages import Body, CallBody
 from activebroker.protocol.numbered import begin_of, is_numbered
 from activebroker.protocol.requests import OpenSupplier, Subscribe, SubscribeAcross
-from activebroker.protocol.specs import NOWHERE, Had, Offset, Offsets, later
+from activebroker.protocol.specs import NOWHERE, Had, Offset, Offsets, later, of_suppliers
 
 
 class Departure:
@@ -61,6 +62,7 @@ class Departure:
         self._left: Legacy | None = None  # what it leaves behind, while it has not gone
         self._served: tuple[str, ...] = ()  # the nodes that it served
         self._counting: list[Outlet] = []  # of its filters, which may end before it has gone
+        self._beside: list[tuple[Outlet, Stage]] = []  # suppliers' filters that end with it
         self._done = False
         self._lost = LostOutput(plane)
         self._unacknowledged: dict[int, list[Batch]] = {}  # by supplier's stream
@@ -115,6 +117,7 @@ class Departure:
         self._counting = [
             each for each in self._plane.outlets.values() if each.numbers or each.in_step
         ]
+        self._beside += self._filters_beside()
         self._served = tuple(dict.fromkeys(self._targets()))
         self._context.effects.append(SetTimer("departure", DEPARTURE_TIMEOUT))
         for stage in self._plane.stages.values():
@@ -190,6 +193,7 @@ class Departure:
         self._counting += [
             each for each in self._plane.outlets.values() if each.numbers or each.in_step
         ]
+        self._beside += self._filters_beside()
         # Once it departs its flows end, and its outlets do not know whom they served.
         left = self.left(reason) if self._left is None else replace(self._left, reason=reason)
         return self._complete(left)
@@ -227,6 +231,7 @@ class Departure:
         inlets, stages = self._plane.inlets.values(), self._plane.stages.values()
         return replace(
             left,
+            subscribers=self._after_filtered(left.subscribers),
             unacknowledged=self._unacknowledged,
             losses=self._lost.losses(streams, self._stages.stopped_at_suppliers.values()),
             bookmarks=self._inlets.bookmarks.left(),
@@ -248,6 +253,27 @@ class Departure:
                 if (had := later(self._had_before(inlet.id), inlet.received))
             },
         )
+
+    def _filters_beside(self) -> Iterator[tuple[Outlet, Stage]]:
+        for outlet in [each for each in self._plane.outlets.values() if each.supplier is not None]:
+            for spec in (flow.spec for flow in list(outlet.flows.values())):
+                is_here = spec.target == self._context.here
+                if is_here and (stage := self._plane.stages.get(spec.inlet)) is not None:
+                    recovers = stage.spec.recovers and stage.checkpointer.recovers
+                    if not (recovers or stage.spec.spooled):
+                        yield outlet, stage
+
+    def _after_filtered(
+        self, served: Mapping[str, Mapping[str, Offsets]]
+    ) -> dict[str, dict[str, Offsets]]:
+        """A filter may move before its supplier is back. At its new place, the stream begins
+        after what it has filtered here."""
+        found = {channel: dict(subscribers) for channel, subscribers in served.items()}
+        for outlet, stage in self._beside:
+            there, name = found.get(outlet.channel, {}), stage.spec.channel
+            for had in (stage.inlet.since, stage.checkpointer.inputs) if name in there else ():
+                there[name] = later(there[name], of_suppliers(had, [outlet.supplier or ""]))
+        return found
 
     def _filtered(self) -> dict[str, Offsets]:
         """By channel, the offsets after which the filters here have not had their input."""
