@@ -514,8 +514,8 @@ class Directory:
             case StageHalted():
                 parts = self.context, self._wiring, self._queue
                 self._queue.submit_for(body.channel, stopped_filters.halted(*parts, source, body))
-            case OutletFull(outlet, name):
-                release = stopped_filters.outlet_full(self.context, self._wiring, outlet, name)
+            case OutletFull(_, name):
+                release = stopped_filters.outlet_full(self.context, self._wiring, body)
                 self._queue.submit_for(name, release)
             case FlushWaits(outlet):
                 for each in self.graph.with_outlet(outlet):

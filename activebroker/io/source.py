@@ -35,6 +35,7 @@ class Records:
     progress: float | None = None  # the part of the whole source that is read, from 0 to 1
     tombstones: Sequence[int] = ()  # the indices in the block of records that delete their keys
     retired: bool = False  # with `last`: no more are expected, so it ends in spite of `keep`
+    throttled: bool = False  # the server may send nothing more until they are committed
 
 
 class Source(Connector, ABC):

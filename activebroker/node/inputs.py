@@ -157,6 +157,12 @@ class RequestMade(Struct, frozen=True):
     helper: str = ""  # that is asked in place of the directory
 
 
+class SourceThrottled(Struct, frozen=True):
+    """A source's server has sent nothing for long, and may be waiting for a commit."""
+
+    outlet: int
+
+
 class SyncAsked(Struct, frozen=True):
     """The user wants to know when all that was published at an outlet so far is acknowledged.
     `Reply` with the same id tells."""
@@ -344,6 +350,7 @@ Input = (
     | SharedConsumed
     | FellBehind
     | RequestMade
+    | SourceThrottled
     | SyncAsked
     | InletOpened
     | InletClosed

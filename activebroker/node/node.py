@@ -65,6 +65,7 @@ from activebroker.node.inputs import (
     RequestMade,
     SharedConsumed,
     SourceDriven,
+    SourceThrottled,
     SpoolUsed,
     StageMeasured,
     StateRead,
@@ -247,6 +248,8 @@ class Node(Components):
                 make_request(self, input)
             case HelpGiven(asked, result, error):
                 self.calls.answer(asked.caller, asked.incarnation, asked.call, result, error)
+            case SourceThrottled(outlet):
+                self.outlets.holds.report_throttled(outlet)
             case SyncAsked(id, outlet):
                 self.outlets.syncs.wait(id, outlet)
             case InletOpened():

@@ -19,6 +19,7 @@ from activebroker.filters.shipping.delta import patched
 from activebroker.node.backlogs import Backlogs
 from activebroker.node.connectors import Connectors
 from activebroker.node.counters import counters
+from activebroker.node.dataplane.acknowledgement_trace import is_delivered
 from activebroker.node.dataplane.flow.reclaim import reclaim
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.key_grants import KeyGrants
@@ -84,6 +85,7 @@ from activebroker.protocol.orders import (
     RelayNotice,
     ReleaseInlet,
     ReportBusy,
+    ReportDelivered,
     ReportLog,
     ReportMissingModules,
     ReportNode,
@@ -294,6 +296,7 @@ class Orders:
             case BeginEpoch(stage_id, supplier, at):
                 if (stage := self._plane.stages.get(stage_id)) is not None:
                     stage.epochs[supplier] = at
+                    stage.outlet.reached[supplier] = order.reached
             case SetHorizon(stage_id, horizon):
                 if (stage := self._plane.stages.get(stage_id)) and stage.hooks:
                     stage.hooks.horizon = horizon
@@ -305,6 +308,8 @@ class Orders:
                     self._plane.touch(stage_id)
             case ReportRepeats(stage):
                 return stage in self._plane.outlets and self._plane.outlets[stage].repeats()
+            case ReportDelivered():
+                return is_delivered(self._plane, order)
             case ReportUnrepeated(stage):
                 return self._unrepeated(stage)
             case ReportMissingModules(stage):

@@ -242,6 +242,7 @@ class BeginEpoch(Request, frozen=True):
     stage: int
     supplier: str
     at: Offset
+    reached: Offset = (0, 0)  # how far the output of those places is known to have come
 
 
 class SetHorizon(Request, frozen=True):
@@ -288,6 +289,16 @@ class ReportMissingModules(Request, frozen=True):
     stage: int
 
     answer = tuple[str, ...]
+
+
+class ReportDelivered(Request, frozen=True):
+    """Answer with whether the subscribers of these stages have all results of a closed supplier."""
+
+    stages: tuple[int, ...]
+    supplier: str
+    reports: bool  # send `OutletFull` for the subscribers that lack some
+
+    answer = bool
 
 
 class ReportUnrepeated(Request, frozen=True):
@@ -491,6 +502,7 @@ Order = (
     | TellIdle
     | ReportBehind
     | ReportRepeats
+    | ReportDelivered
     | ReportUnrepeated
     | ReportMissingModules
     | HoldSupplier

@@ -58,6 +58,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     # filter has forwarded.
     sequenced: bool = False
     epochs: Offsets = {}  # see `BeginEpoch`
+    reached: Offsets = {}  # likewise
     horizon: Horizon = Horizon()  # its intercept hooks are not called before that
     restored: bool = False  # its program has derived it again, in a new fabric
     # The stage has no flows, and only takes its state to this envelope; see

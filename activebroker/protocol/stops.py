@@ -36,3 +36,5 @@ class OutletFull(Message, frozen=True):
 
     outlet: int
     subscriber: str
+    pauses: bool = False  # it has room, but its filter waits for a checkpoint
+    reopens: bool = False  # a supplier waits to open again instead; see `ReportDelivered`

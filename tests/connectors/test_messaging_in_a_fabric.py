@@ -238,3 +238,24 @@ def test_an_mqtt_session_keeps_what_a_failed_sink_has_not_written(systems, disca
         with readings.subscribe(timeout=PATIENCE) as events:
             readings.add_source(weather.url())
             assert numbers(events, 5) == [0, 1, 2, 3, 4]
+
+
+class Stopping(ab.FIFOFilter):
+    on_error = "stop"
+
+    def enqueue(self, event):
+        raise ValueError
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("weather", [case("mqtt", "?version=3.1.1")], indirect=True)
+def test_a_stopped_filter_fills_a_servers_window_for_a_bounded_time(weather, tmp_path, monkeypatch):
+    monkeypatch.setattr("activebroker.io.driver.committer.STOPPED_FILTER_TIMEOUT", 0.2)
+    with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
+        readings = fabric.channel("readings", Reading)
+        stopped = readings.derive(Stopping, at="atlanta", name="stopped", keep=True)
+        with readings.subscribe(timeout=PATIENCE) as events:
+            readings.add_source(weather.url())
+            weather.send(*[("eu", n) for n in range(100)])
+            assert numbers(events, 100) == [*range(100)]
+        assert [each.cause for each in stopped.gaps()] == ["filter_stopped"]

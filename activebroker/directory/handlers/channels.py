@@ -26,6 +26,7 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.derivations import Derivations
 from activebroker.directory.handlers.switches import admit
 from activebroker.directory.logs.histories import past_of, warn_of_unspooled
+from activebroker.directory.logs.numbered_batches import note_attempt
 from activebroker.directory.logs.replays import start_replays
 from activebroker.directory.logs.required_logs import log_notices, logs_of
 from activebroker.directory.model.channels import Derived, Inlet, Root
@@ -46,7 +47,7 @@ from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Sequencer, Sink
 from activebroker.directory.model.type_versions import add_version, widest
 from activebroker.directory.placement.at_supplier import SupplierPlacement
-from activebroker.directory.recovery import catch_up, epochs, missed_input
+from activebroker.directory.recovery import absent_consumers, catch_up, epochs, missed_input
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
@@ -213,6 +214,7 @@ class Channels:
             yield from self._teardown.remove_supplier(channel, body.supplier)
             raise
         if body.node in self._members:
+            note_attempt(self._context, channel, outlet)
             if body.paused is not None:
                 bookmarks.supplier_returned(self._context, channel, body.supplier, *body.paused)
             channel.absent.pop(body.supplier, None)
@@ -271,6 +273,8 @@ class Channels:
             raise
         warn_of_unspooled(self._context, channel, inlet)
         catch_up.subscribed(self._context, channel, inlet)
+        if isinstance(channel, Derived):
+            absent_consumers.returned(self._context, channel, inlet)
         return channel.known_as
 
     def find_log(self, body: FindLog) -> Change[LogInfo]:

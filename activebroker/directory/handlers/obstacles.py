@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.handlers import reopenings
 from activebroker.directory.handlers.membership import Membership
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.model.channels import Channel, Derived
@@ -166,4 +167,6 @@ class Obstacles:
                 if outlet.supplier == body.supplier and outlet.id not in channel.outlets:
                     stopped_filters.want_name(self._context, channel, outlet)
                     return f"Events of the supplier {outlet.supplier!r} before are on their way"
+            if reopenings.has_to_wait(self._context, self._queue, channel.root, body):
+                return f"Results of the earlier supplier {body.supplier!r} are on their way"
         return None

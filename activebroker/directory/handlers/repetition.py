@@ -23,6 +23,7 @@ from activebroker.directory.handlers.upgrades import LATE, STAYS, Failure
 from activebroker.directory.model.channels import Derived, Root, inputs_of
 from activebroker.directory.model.roles import JoinBranch, Log, Partitioner, Sink
 from activebroker.directory.model.stage_specs import began_sequenced
+from activebroker.directory.recovery import absent_consumers
 from activebroker.filters import Envelope
 from activebroker.matching.chunk import COUNTED
 from activebroker.matching.offers import NOTHING
@@ -79,6 +80,7 @@ def await_repetition(
             lost[lag.stream.partition(steps[lag.step])[2] if steps[lag.step] else lag.stream] = None
     for name in (each for each in lost if each not in channel.recovery.forgone):
         _report(context, channel, name)
+    absent_consumers.changing(context, channel, steps)
     for step in channel.steps:
         step.recovery.forgone = tuple(dict.fromkeys([*lost, *(each.stream for each in lags)]))
     return None

@@ -27,7 +27,13 @@ from activebroker.directory.model.output_progress import first_unsaved, unrepeat
 from activebroker.directory.model.parts import CONSUMER, SPARK, Stage
 from activebroker.directory.model.roles import Log, Partitioner
 from activebroker.directory.model.stage_specs import stage_spec
-from activebroker.directory.recovery import catch_up, dead_letters, missed_input, stopped_filters
+from activebroker.directory.recovery import (
+    absent_consumers,
+    catch_up,
+    dead_letters,
+    missed_input,
+    stopped_filters,
+)
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.filters import Envelope
@@ -98,6 +104,9 @@ class StoppedUpgrades:
         resumes = channel.recovery.keeps_place
         stopped = channel.stopped and not resumes
         if not stopped:
+            below = (e for e in graph.below(channel) if e.recovery.fenced)
+            counted = [each for each in (channel, *below) if not each.sequenced]
+            absent_consumers.changing(self._context, channel, counted)
             yield from self._report_recount(channel)
         if resumes:
             yield from self._resume(channel)

@@ -7,22 +7,28 @@ acknowledged. Later batches are published, and each inlet drops what it has had.
 
 from __future__ import annotations
 
+import zlib
+
 import msgspec
 
 from activebroker.core import decoding
-from activebroker.core.errors import FilterStopped, InvalidSubscription, NameTaken
+from activebroker.core.errors import Cause, FilterStopped, InvalidSubscription, NameTaken
+from activebroker.directory.engine import gaps
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.hops import lineage
 from activebroker.directory.engine.supplier_notices import (
     is_kept,
     is_promised,
     trouble_of,
     upstream,
 )
-from activebroker.directory.model.channels import Channel, Derived, inputs_of
+from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
 from activebroker.directory.model.names import channel_named
+from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
-from activebroker.protocol.numbered import BATCHES
+from activebroker.directory.persistence.format import BATCH_ATTEMPT, BatchAttempt
+from activebroker.protocol.numbered import BATCHES, begin_of, is_numbered
 from activebroker.protocol.requests import BeginBatch, EndBatch
 from activebroker.protocol.specs import NOWHERE
 
@@ -66,6 +72,31 @@ def end_batch(context: Context, body: EndBatch) -> Change[None]:
     done = _acknowledged(context, channel, body.supplier)
     if bool(takers) if done is None else done < body.number:
         _note(context, channel, body.supplier, body.number)
+
+
+def note_attempt(context: Context, root: Root, outlet: Outlet) -> None:
+    """Report a batch of which filters at its supplier may make other results than in an earlier
+    process. Subscribers recognise repeated results by their count."""
+    name, stream = outlet.supplier or "", outlet.stream
+    if not is_numbered((stream, 0)):
+        return
+    process = outlet.node, context.members[outlet.node].incarnation
+    for each in context.graph.below(root):
+        if each.recovers or each.sequenced or each.closed:
+            continue
+        filters = [step.envelope for step in lineage(each) if isinstance(step, Derived)]
+        code = zlib.crc32(b"".join(e.identity.encode() or e.body for e in filters))
+        value = context.records.of(BATCH_ATTEMPT, each.name).get(name)
+        last = None if value is None else decoding.decode(value, type=BatchAttempt)
+        if last is None or last.stream != stream:
+            has_state = last is not None and any(e.stateful for e in filters)
+            attempt = BatchAttempt(stream, process, code, has_state and name not in root.complete)
+            context.records.put(BATCH_ATTEMPT, each.name, name, msgspec.msgpack.encode(attempt))
+        elif last.process != process:
+            varies = any(e.commits or e.tables or e.shared or e.intercepts for e in filters)
+            if varies or last.continues or last.code != code:
+                span = begin_of(stream - 1)[1], begin_of(stream)[1] - 1
+                gaps.report(context, each, Cause.STATE_LOST, name, *span, repeated=True)
 
 
 def _takers(context: Context, channel: Channel) -> list[Derived]:

@@ -171,6 +171,8 @@ class Root(_Channel):
     repeated: Offsets = field(default_factory=dict)
     # By supplier that has ended, its node: filters there may still have its last events.
     former: dict[str, str] = field(default_factory=dict)
+    # Those of them whose results may be under way; True while their process is asked about that.
+    undelivered: dict[str, bool] = field(default_factory=dict)
     complete: dict[str, None] = field(default_factory=dict)  # those of them whose streams ended
     # By supplier that has ended, the directory's number then and its stream; the latest is last.
     # Under "", the number of those that are forgotten. Without that entry, none is stored.
@@ -208,10 +210,11 @@ class Root(_Channel):
         """A supplier has ended at a node."""
         self.former.pop(supplier, None)
         self.complete.pop(supplier, None)
-        self.former[supplier] = node
+        self.former[supplier], self.undelivered[supplier] = node, False
         if len(self.former) > MAX_FORMER_MEMBERS:
             del self.former[oldest := next(iter(self.former))]
             self.complete.pop(oldest, None)
+            self.undelivered.pop(oldest, None)
 
     def offsets_at(self, node: str, offsets: Offsets) -> Offsets:
         """The offsets without those of suppliers at other nodes, which may be thousands."""

@@ -12,7 +12,7 @@ from activebroker.directory.model.streams import (
     replay_varies,
 )
 from activebroker.protocol.roles import RelayRole
-from activebroker.protocol.specs import Checkpoint
+from activebroker.protocol.specs import Checkpoint, of_suppliers
 from activebroker.protocol.stage_spec import InputSpec, Proof, StageSpec
 
 
@@ -46,6 +46,7 @@ def stage_spec(
         stream=stage.stream,
         sequenced=began_sequenced(made),
         epochs=dict(made.recovery.epochs),
+        reached=of_suppliers(made.recovery.delivered, made.recovery.epochs),
         horizon=made.recovery.horizon,
         restored=made.definition.restored,
         durable=made.recovery.durable,

@@ -30,6 +30,7 @@ CUT = "cut"
 END = "end"  # see `Root.ends`
 FLAG, KEEPS_PLACE, UNSAVED = "flag", "keeps place", "unsaved"  # a kind, and its names
 UNFILTERED = "unfiltered"
+BOUNDARY, BATCH_ATTEMPT = "boundary", "batch attempt"
 GAPS = "gaps"  # all `GapRecord`s of a channel
 ANSWER = "answer"  # an `Answer` to a filter, by supplier
 DEVICE = "device"  # a `Device`, by supplier
@@ -102,6 +103,23 @@ class Unfiltered(msgspec.Struct, frozen=True):
     incarnation: int = 0
     era: int = 0  # in which it was opened; see `Graph.era`
     rereads: bool = False  # a source, spool or numbered batch: another process sends it again
+
+
+class Boundary(msgspec.Struct, frozen=True):
+    """Where a recovered step was when a filter changed, and the subscriptions that were away."""
+
+    inlets: tuple[int, ...]
+    outputs: Offsets
+    firsts: Offsets  # the first events that the changed filter's checkpoint lacked
+
+
+class BatchAttempt(msgspec.Struct, frozen=True):
+    """The last numbered batch of a supplier that a filter at its suppliers was given."""
+
+    stream: int
+    process: tuple[str, int]  # its name and incarnation
+    code: int  # a checksum of the filter and of those above it
+    continues: bool  # the filter may have had a state from earlier batches
 
 
 class Progress(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -11,19 +11,20 @@ from collections.abc import Iterator
 
 from activebroker.core.errors import Cause
 from activebroker.directory.engine import devices, gaps
+from activebroker.directory.engine.bookmarks import LOG_WAIT
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
 from activebroker.directory.model.names import channel_named
-from activebroker.directory.model.roles import JoinBranch, Partitioner
+from activebroker.directory.model.roles import JoinBranch, Log, Partitioner
 from activebroker.directory.recovery.hook_horizons import published
 from activebroker.matching import COUNTED
 from activebroker.protocol.devices import ForgetDevice
 from activebroker.protocol.gaps import Loss
-from activebroker.protocol.orders import BeginEpoch
+from activebroker.protocol.orders import BeginEpoch, ReportLog
 from activebroker.protocol.requests import OpenSupplier
-from activebroker.protocol.specs import NOWHERE, Checkpoint, Offset
+from activebroker.protocol.specs import NOWHERE, Checkpoint, LogInfo, Offset, later
 
 
 def supplier_returned(
@@ -130,12 +131,30 @@ def _begin(
         if isinstance(step, Partitioner) or step.root is not channel.root:
             gaps.report(context, step, Cause.INPUT_LOST, name, first)
         elif at is not None and not (step.sequenced or isinstance(step, JoinBranch)):
+            reached = yield from _reached(context, step, name, first)
             step.recovery.epochs[name] = at
             for stage in step.stages.values():
                 if stage.node in context.members and stage.id > step.recovery.fenced:
-                    calls.append((stage.node, BeginEpoch(stage.id, name, at)))
+                    calls.append((stage.node, BeginEpoch(stage.id, name, at, reached)))
     if calls:
         yield from Attempt[object](calls)
+
+
+def _reached(context: Context, step: Derived, name: str, first: int) -> Change[Offset]:
+    """How far a step's output of a stream has come. Beyond its checkpoint, a recovered subscriber
+    may have versions of tables for that output, or have it on disk."""
+    found = [NOWHERE]
+    for child in context.graph.children(step):
+        found += (each.upto for each in child.recovery.stretches.get(name, ()))
+        if isinstance(child, Log) and not child.closed and child in _recovered(context, child):
+            calls: Calls = [(node, ReportLog(id, name, True)) for node, id in child.places[:1]]
+            answers = yield from Attempt[LogInfo](calls, LOG_WAIT)
+            found += (stored := [e.offset for e in answers if e and e.offsets and not e.failure])
+            if not stored:  # it may take any number of new results for duplicates
+                gaps.report(context, step, Cause.INPUT_LOST, name, first)
+    if max(found) > NOWHERE:
+        step.recovery.delivered = later(step.recovery.delivered, {name: max(found)})
+    return step.recovery.delivered.get(name, NOWHERE)
 
 
 def _recovered(context: Context, top: Derived) -> Iterator[Derived]:

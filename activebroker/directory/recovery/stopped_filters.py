@@ -37,7 +37,7 @@ from activebroker.protocol.orders import (
     Undeploy,
 )
 from activebroker.protocol.roles import FilterRole, PartRole
-from activebroker.protocol.stops import StageHalted, StopStage
+from activebroker.protocol.stops import OutletFull, StageHalted, StopStage
 
 log = logging.getLogger(__name__)
 
@@ -154,15 +154,19 @@ def halted(
         yield from keep_place(context, wiring, channel)
 
 
-def outlet_full(context: Context, wiring: Wiring, id: int, subscriber: str) -> Change[None]:
-    """Release an outlet that has been full for long, if stopped filters are the cause."""
-    graph, outlet, made = context.graph, context.outlet(id), context.graph.made(subscriber)
+def outlet_full(context: Context, wiring: Wiring, body: OutletFull) -> Change[None]:
+    """Release an outlet that has been blocked for long, if stopped filters are the cause."""
+    graph, id = context.graph, body.outlet
+    outlet, made = context.outlet(id), graph.made(body.subscriber)
     if outlet is None or made is None:
         return
     fed = [made] if isinstance(made, Derived) else [each.makes for each in made.wanting]
     for source in graph.with_outlet(id):
         channel = source if isinstance(source, Derived) else source.root
-        for each in blocking(graph, channel, outlet):
+        found = stopped_below(graph, channel) if body.reopens else blocking(graph, channel, outlet)
+        for each in found:
+            if body.pauses and not _has_other_consumers(each, Derived):
+                continue  # a supplier reports it when it has to wait
             if any(step in fed for step in (each, *retaining_path(each))):
                 yield from give_up(context, wiring, each, f"it has blocked {channel.name!r}")
 
@@ -193,14 +197,20 @@ def name_wanted(context: Context, wiring: Wiring, id: int) -> Change[None]:
 def _delays_others(channel: Derived, outlet: Outlet) -> bool:
     """Whether a program or another consumer waits. Sources, spools and logs keep their events."""
     path = retaining_path(channel)
-    own = {*path, *channel.whole.steps}
-    inlets = (inlet for each in path for inlet in each.inlets.values() if not inlet.relays)
     roots = (each for each in path if isinstance(each, Root))
     suppliers = (e for root in roots for e in (*root.outlets.values(), *root.left.values()))
-    return any(inlet.makes not in own for inlet in inlets) or any(
+    return _has_other_consumers(channel, Root, Derived) or any(
         outlet.supplier in (None, each.supplier) and not (each.source or each.spooled)
         for each in suppliers
     )
+
+
+def _has_other_consumers(channel: Derived, *kinds: type[Channel]) -> bool:
+    """Whether others read a channel of these kinds that retains events for a filter."""
+    path = retaining_path(channel)
+    own = {*path, *channel.whole.steps}
+    inlets = (inlet for each in path if isinstance(each, kinds) for inlet in each.inlets.values())
+    return any(inlet.makes not in own and not inlet.relays for inlet in inlets)
 
 
 def _unlogged(graph: Graph, channel: Derived) -> Iterator[Derived]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from activebroker.core.errors import Closed, DataUnavailable, DeadlineExceeded
-from activebroker.core.timeouts import REQUEST_TIMEOUT
+from activebroker.core.timeouts import REQUEST_TIMEOUT, STOPPED_FILTER_TIMEOUT
 from activebroker.io.driver.host import Host
 from activebroker.io.driver.partition import Partition
 from activebroker.io.source import Position, Records
@@ -18,6 +18,7 @@ from activebroker.node.dataplane.stage.dead_letter_outbox import (
     LETTERS_A_SECOND,
     Bucket,
 )
+from activebroker.node.inputs import SourceThrottled
 from activebroker.protocol.letters import MOST_BYTES, MOST_LETTERS, Letter
 from activebroker.protocol.sources import CommitSource, Cursor, StartSource
 from activebroker.protocol.status import Activity
@@ -50,6 +51,7 @@ class Committer:
         self._current: _Round | None = None
         self._number = 0
         self._due = 0.0
+        self._throttled: dict[int, float] = {}  # since when, by outlet
         self._buckets = Bucket(MOST_LETTERS, LETTERS_A_SECOND), Bucket(MOST_BYTES, BYTES_A_SECOND)
 
     @property
@@ -61,6 +63,9 @@ class Committer:
         self._next.cursors[records.partition] = partition.cursor
         self._next.positions[records.partition] = records.position
         self._next.urgent |= records.urgent
+        self._throttled.pop(partition.outlet, None)
+        if records.throttled:
+            self._throttled[partition.outlet] = self._host.now()
 
     def bad(self, count: int, letters: Callable[[int], Letter]) -> None:
         """Count bad records, and keep as many as a filter may."""
@@ -88,6 +93,7 @@ class Committer:
         """Forget what is not acknowledged. The directory is asked once more for a commit that it
         may have; otherwise for an empty one, which it refuses if the source is not to run here."""
         current, self._current, self._next = self._current, None, _Round(urgent=True)
+        self._throttled.clear()
         if current is not None and current.request is not None:
             self._current = current
             current.positions.clear()
@@ -103,6 +109,7 @@ class Committer:
             self._current, self._due = current, self._host.now() + EVERY
             self._await(current, list(map(self._host.sync, current.outlets)))
         if not all(each.done() for each in current.waits):
+            self._report_throttled()
             return {}
         if current.request is None:
             self._send(current)
@@ -123,6 +130,13 @@ class Committer:
         self._current = None
         self._host.wake()  # the next one may be due
         return current.positions
+
+    def _report_throttled(self) -> None:
+        """A stopped filter may keep the server from sending events for other consumers."""
+        for outlet, since in self._throttled.items():
+            if (now := self._host.now()) > since + STOPPED_FILTER_TIMEOUT:
+                self._throttled[outlet] = now
+                self._host.post(SourceThrottled(outlet))
 
     def _send(self, current: _Round) -> None:
         for acknowledged in current.waits:

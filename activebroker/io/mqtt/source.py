@@ -228,6 +228,7 @@ class MqttSource(Source):
                 origin=self.template.text,
                 complete=self._filters == [self.template.whole],
                 urgent=urgent,
+                throttled=full,
             )
             for block in blocks
         ]

@@ -10,7 +10,9 @@ from collections.abc import Iterator
 
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.plane import Plane
+from activebroker.protocol.orders import ReportDelivered
 from activebroker.protocol.specs import NOWHERE, Offset
+from activebroker.protocol.stops import OutletFull
 
 
 class Passage:
@@ -52,6 +54,24 @@ class Passage:
                     outlet.hurry()
                 yield outlet
             yield from self._pending(outlet, hurries)
+
+
+def is_delivered(plane: Plane, order: ReportDelivered) -> bool:
+    """Answer `ReportDelivered`, and hurry the subscribers that owe an acknowledgement."""
+    supplier, is_done = order.supplier, True
+    for stage in filter(None, map(plane.stages.get, order.stages)):
+        outlet, upto = stage.outlet, stage.outlet.offsets.get(supplier, NOWHERE)
+        is_done &= not stage.works_on(supplier, stage.inlet.received.get(supplier, NOWHERE))
+        for name, each in list(outlet.subscribers.items()):
+            if name in outlet.beside and not each.retains:
+                is_done &= not outlet.holds_back(name, supplier, upto)
+            elif not each.has_acknowledged({supplier: upto}):
+                is_done = False
+                outlet.hurry()
+                if order.reports:
+                    full = OutletFull(outlet.id, name, reopens=True)
+                    plane.context.send(plane.context.directory, full, ())
+    return is_done
 
 
 def _guards(outlet: Outlet) -> bool:

@@ -18,6 +18,7 @@ from activebroker.node.effects import DeliverGap
 from activebroker.protocol.bookmarks import Bookmark, SubscriptionBegan, SupplierEnded
 from activebroker.protocol.flows import FlowDropped, FlowEnded
 from activebroker.protocol.gaps import GapFound
+from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import Offsets, later
 
 log = logging.getLogger(__name__)
@@ -57,6 +58,7 @@ class Bookmarks:
         if (bookmark := self.before.get(inlet.id)) is not None:
             self._positions[inlet.id], inlet.on_hold = _Position(bookmark, is_current=False), True
             inlet.floor = bookmark.floor
+            inlet.batches = {name: at for name, at in bookmark.offsets.items() if is_numbered(at)}
 
     def extended(self, whole: Inlet, part: Inlet) -> None:
         """A subscription across channels has a further one, perhaps from its absence."""

@@ -9,6 +9,7 @@ from activebroker.core.timeouts import STOPPED_FILTER_TIMEOUT, SUPPLIER_HOLD_TIM
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.checkpointer import CheckpointState
 from activebroker.node.effects import CancelTimer, SetTimer
 from activebroker.protocol.specs import Offset
 from activebroker.protocol.stops import OutletFull
@@ -23,7 +24,7 @@ class Holds:
     def __init__(self, plane: Plane) -> None:
         self._plane = plane
         self._warned: dict[int, bool] = {}  # by outlet that has had a timer
-        self._full: dict[int, dict[str, Offset]] = {}  # `full_for`, when the timer was set
+        self._full: dict[int, dict[str, Offset]] = {}  # `_blockers`, when the timer was set
         self._looks: dict[int, dict[str, int]] = {}  # how often each was full since
 
     def hold(self, order: HoldSupplier) -> None:
@@ -48,8 +49,8 @@ class Holds:
             outlet.release()
 
     def watch(self, outlet: Outlet) -> None:
-        """Start a timer if an outlet retains all that it may."""
-        if outlet.id not in self._full and not outlet.ended and (full := outlet.full_for):
+        """Start a timer if subscribers block an outlet."""
+        if outlet.id not in self._full and not outlet.ended and (full := self._blockers(outlet)):
             self._full[outlet.id] = full
             self._plane.context.effects.append(
                 SetTimer(("full", outlet.id), STOPPED_FILTER_TIMEOUT / LOOKS)
@@ -61,12 +62,36 @@ class Holds:
         counts = self._looks.pop(id, {})
         if (outlet := self._plane.outlets.get(id)) is None:
             return
-        for name, oldest in outlet.full_for.items():
+        for name, oldest in self._blockers(outlet).items():
             if before.get(name) == oldest:
                 count = self._looks.setdefault(id, {})[name] = counts.get(name, 0) + 1
                 if count >= LOOKS:
-                    context.send(context.directory, OutletFull(id, name), ())
+                    pauses = self._is_paused(id) and name not in outlet.full_for
+                    context.send(context.directory, OutletFull(id, name, pauses), ())
         self.watch(outlet)
+
+    def report_throttled(self, id: int) -> None:
+        """Report the subscribers that keep a source from committing."""
+        context, outlet = self._plane.context, self._plane.outlets.get(id)
+        for name, each in outlet.subscribers.items() if outlet and outlet.stopped_below else ():
+            if each.retained:
+                context.send(context.directory, OutletFull(id, name), ())
+
+    def _blockers(self, outlet: Outlet) -> dict[str, Offset]:
+        """The subscribers that an outlet waits for, each with a mark of its progress."""
+        if self._is_paused(outlet.id):
+            return {n: e.retained[0][1] for n, e in outlet.subscribers.items() if e.retained}
+        if outlet.stopped_below:  # a paused filter returns no credit
+            stalled = (flow for flow in outlet.flows.values() if flow.stalled)
+            return {e.spec.subscriber: (0, e.sent_batches) for e in stalled} | outlet.full_for
+        return outlet.full_for
+
+    def _is_paused(self, id: int) -> bool:
+        """Whether events wait for a stage's checkpoint, and that waits for its subscribers."""
+        stage = self._plane.stages.built.get(id)
+        if stage is None or stage.checkpointer.state is not CheckpointState.ACKNOWLEDGING:
+            return False
+        return stage.checkpointer.holds and bool(stage.inbox.items or stage.output.unsent)
 
     def remove(self, id: int) -> None:
         self._looks.pop(id, None)

@@ -32,9 +32,9 @@ class Fleet(Scene):
         source.publish(*groups)
         return source
 
-    def upgrade(self, filter):
+    def upgrade(self, filter, host="west"):
         new = pack_successor(self.derived("y").envelope, filter, None, [("x", ITEM)], key=KEY)
-        self.ask("west", Reconfigure("y", new.envelope, "west", 5.0, True))
+        self.ask(host, Reconfigure("y", new.envelope, host, 5.0, True))
 
     def refuses(self, filter):
         with pytest.raises(UpgradeFailed, match="supplier 'D' again") as refusal:

@@ -8,7 +8,15 @@ from msgspec.msgpack import decode
 from test_repair_and_replay import stop
 
 import activebroker as ab
-from activebroker.directory.persistence.format import END, FLAG, KEEPS_PLACE, UNSAVED, Unfiltered
+from activebroker.directory.persistence.format import (
+    END,
+    FLAG,
+    KEEPS_PLACE,
+    UNSAVED,
+    BatchAttempt,
+    Boundary,
+    Unfiltered,
+)
 
 
 def test_the_first_version_is_read():
@@ -31,3 +39,11 @@ def test_a_kept_place_needs_format_4(tmp_path):
         stop(fabric)
     with closing(sqlite3.connect(tmp_path / "fabric.db")) as database:
         assert database.execute("PRAGMA user_version").fetchone() == (4,)
+
+
+def test_stored_boundaries_and_batch_attempts_are_read():
+    value = (Path(__file__).parent / "stored" / "boundary_and_attempt_1.msgpack").read_bytes()
+    assert decode(value, type=tuple[Boundary, BatchAttempt]) == (
+        Boundary((7,), {"desk": (9, 4)}, {"desk": (9, 2)}),
+        BatchAttempt(3, ("shop", 2), 5, True),
+    )

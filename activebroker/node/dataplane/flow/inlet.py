@@ -99,6 +99,7 @@ class Inlet:
         self.direct = False  # fed by suppliers themselves, or by a log
         self.ends = False  # with its flow, though the channel continues
         self.had: Offsets = {}  # how far the subscription had come at the node before
+        self.batches = _NO_FLOOR  # the numbered batches that the subscription had at that node
         self.on_hold = False  # see `dataplane/bookmarks.py`
         self.catch_up: int | None = None  # the flow from a log, which alone is not held
         self.came: Offsets = {}  # how far the filter had come at the node before
@@ -415,7 +416,8 @@ class Inlet:
     def _has(self, flow: InFlow, item: Chunk | StreamEnded) -> bool:
         """Whether an item of a numbered batch has come with an earlier attempt. A filter that
         recovers, or a log, has dropped those itself."""
-        had = self.received.get(supplier_of(item), NOWHERE)
+        name = supplier_of(item)
+        had = self.received.get(name) or self.batches.get(name, NOWHERE)
         may_repeat = flow.supplier is not None or not flow.recovers
         return may_repeat and is_numbered(had) and item.upto <= had
 

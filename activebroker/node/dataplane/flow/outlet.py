@@ -96,6 +96,7 @@ class Outlet(Retention):
         # Whether offsets are counted here, from the begin of each supplier's stream, as at a
         # filter. Otherwise items have their offsets already.
         self.numbers = numbers
+        self.earlier_output: Offsets = {}  # see `BeginEpoch`
         self.will_resend = False  # its supplier has rejoined, and not begun to publish again yet
         self.in_step = False  # its filter was at first: see `COUNTED`
         self.left_step = False  # and is no longer
@@ -122,9 +123,9 @@ class Outlet(Retention):
         )
 
     def begin_epoch(self, supplier: str, stream: int) -> None:
-        """Count a stream's next output from beyond all that subscribers have."""
-        for subscriber in self._open():
-            at = subscriber.since.get(supplier, NOWHERE)
+        """Count a stream's next output from beyond all that subscribers have, or have had."""
+        for offsets in (self.earlier_output, *(subscriber.since for subscriber in self._open())):
+            at = offsets.get(supplier, NOWHERE)
             if at[0] == stream and at > self.offsets.get(supplier, NOWHERE):
                 self.advance(supplier, at, 0, 0)
 
