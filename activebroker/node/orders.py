@@ -296,7 +296,7 @@ class Orders:
             case BeginEpoch(stage_id, supplier, at):
                 if (stage := self._plane.stages.get(stage_id)) is not None:
                     stage.epochs[supplier] = at
-                    stage.outlet.reached[supplier] = order.reached
+                    stage.outlet.earlier_output[supplier] = order.reached
             case SetHorizon(stage_id, horizon):
                 if (stage := self._plane.stages.get(stage_id)) and stage.hooks:
                     stage.hooks.horizon = horizon
