@@ -72,6 +72,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     awaited: tuple[str, ...] = ()  # subscribers that have yet to join a restarted fabric
     proof: Proof = ""
     missing: tuple[str, ...] = ()  # modules that its present place lacks too
+    counted: Offsets = {}  # its output at suppliers that were away when it left them
 
     @property
     def known_as(self) -> str:

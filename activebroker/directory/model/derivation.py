@@ -84,6 +84,7 @@ class Recovery:
     epochs: Offsets = field(default_factory=dict)  # see `recovery/epochs.py`
     repeats: bool = False  # its filter is aligned, was recovered, and has not been reviewed since
     delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
+    counted: Offsets = field(default_factory=dict)  # see `StageSpec`; until its next checkpoint
     restarted: float = 0.0  # when it was last recovered
     forgone: tuple[str, ...] = ()  # streams whose repetition its next change does not wait for
     awaits: bool = False  # a stage keeps events for subscribers that are to join the fabric again

@@ -51,6 +51,7 @@ def stage_spec(
         restored=made.definition.restored,
         durable=made.recovery.durable,
         proof=proof,
+        counted=made.recovery.counted if recovers else {},
     )
 
 

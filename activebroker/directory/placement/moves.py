@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import reduce
 
 from msgspec.structs import replace
 
@@ -27,6 +28,7 @@ from activebroker.directory.engine.scopes import scope_of
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.logs.replays import place_of
 from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
+from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import origins
 from activebroker.directory.model.names import (
@@ -48,9 +50,10 @@ from activebroker.directory.recovery.relay_removal import RelayRemoval
 from activebroker.directory.recovery.restart import Refusals, Restart
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.filters.pickling.imports import has_imports
+from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.orders import ReportMissingModules, ReportNode
 from activebroker.protocol.requests import Move, Offload
-from activebroker.protocol.specs import SINK, UNPLACED, of_suppliers
+from activebroker.protocol.specs import SINK, UNPLACED, Checkpoint, Offsets, later, of_suppliers
 from activebroker.protocol.status import NodeStatus
 from derivation.initiator import GivenUp, InitiatorState
 from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, Started
@@ -315,6 +318,8 @@ class Moves:
         away = device_filters.absent(context, channel)
         got = yield from device_filters.received(context, channel.wanting if away else ())
         have = {inlet: of_suppliers(offsets, away) for inlet, offsets in got.items()}
+        if not channel.recovers:
+            channel.recovery.counted = yield from self._counted_at_absent(channel)
         planned = plan_move(self._graph, self._me, channel, nodes, engine, body, spools, have)
         for node, spec in planned.stages.items():
             proof = "instance" if missing is None else spec.proof
@@ -323,10 +328,23 @@ class Moves:
         device_filters.leaving(context, channel, away, planned.stages)
         self._wiring.greet(planned.pairs())
         yield from self._carry_out(planned)
+        if channel.root.absent and channel.recovery.start is NoCheckpoint.FRESH:
+            # A filter that is recovered without one ignores what suppliers publish again.
+            channel.recovery.start = Checkpoint({}, {}, {})
         if channel.root.devices or away:
             context.recorder.update(channel)
             device_filters.left(context, channel, away)
             device_filters.prune(context, channel.root, planned.old_stages)
+
+    def _counted_at_absent(self, channel: Derived) -> Change[Offsets]:
+        """The output that subscribers have of absent programs. A new place has to count on from
+        there, or its output would pass for duplicates in a recovery."""
+        root = channel.root
+        away = root.absent.keys() - root.devices.keys() - {*device_filters.forgotten(root)}
+        asked = channel.wanting if away and not channel.sequenced else ()
+        got = yield from device_filters.received(self._context, asked)
+        most = reduce(later, got.values(), Offsets())
+        return {name: at for name, at in most.items() if name in away and not is_numbered(at)}
 
     def _missing_modules(self, channel: Derived, patience: float) -> Change[tuple[str, ...] | None]:
         """The modules that all places of a filter lack, so that a destination may lack them too.

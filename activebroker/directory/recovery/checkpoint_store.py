@@ -136,6 +136,8 @@ class CheckpointStore:
                     self._goes_on(made, taken.change)
                     stretches.trim(self._context, made)
                     epochs.checkpointed(made, whole)
+                    if made.recovery.counted.keys() <= whole.outputs.keys():
+                        made.recovery.counted = {}
                     self._begin_subscribers(made, whole)
                     dead_letters.checkpointed(self._context, made, taken.replayed)
                     if made.shared is not None:

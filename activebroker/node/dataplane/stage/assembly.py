@@ -79,8 +79,8 @@ class Assembly:
         if spec.envelope is not None:
             self._equip(spec.envelope)
         self._register()
-        if spec.settled and kept is None:
-            self.handover.take_over(spec.settled, {})
+        if (spec.settled or spec.counted) and kept is None:
+            self.handover.take_over(spec.settled, spec.counted)
         if spec.checkpoint is not None and kept is None:
             self.handover.take_over(spec.checkpoint.inputs, spec.checkpoint.outputs)
 
