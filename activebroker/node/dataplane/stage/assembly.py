@@ -64,7 +64,7 @@ class Assembly:
         self.outbox = LetterOutbox(spec)
         self.marks = SwitchMarks(spec.id, spec.input.gated)
         self.epochs = dict(spec.epochs)  # that have yet to begin
-        outlet.reached.update(spec.reached)
+        outlet.earlier_output.update(spec.reached)
         self.gaps: list[GapRecord] = []  # until they are sent to the directory
         self.termination = Termination()
         self.tables = TablePins(inbox, checkpointer)
