@@ -35,6 +35,7 @@ HEARTBEAT, LONGEST_HEARTBEAT = 1.0, 3600.0  # between the frames of an idle link
 OVERDUE_TIMEOUT = 30.0  # with a longer heartbeat: for one that is due, or for an acknowledgement
 DISTANT_TIMEOUT = 5.0  # for a report, or a late heartbeat, over a link that may be slow
 LOST_AFTER = 10.0  # of silence before a peer is declared dead
+SUSPICION_LEAD = 3.0  # before that, a consumer's absence is stored
 QUIET_AFTER = 1.5  # of silence before a peer is probed; more than a heartbeat interval
 MAJORITY_TIMEOUT = 600.0  # that a voter waits for a majority
 LEADER_STEP_DOWN_TIMEOUT = 3.0  # after which a leader without a majority steps down

@@ -9,7 +9,7 @@ where filters run in `placement/moves.py` and `handlers/reconfiguration.py`.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -387,9 +387,10 @@ class Directory:
                     self.context, self._wiring, self._placement, body, self._upgrades
                 )
 
-    def tick(self) -> None:
-        """Called several times a second."""
+    def tick(self, silent: Iterable[str] = ()) -> None:
+        """Called several times a second, with the peers that are about to be declared dead."""
         self.context.start_clock()
+        self._membership.suspects.review(silent)
         self._queue.expire()
         self._closings.review()
         self._expected_sinks.review()
@@ -469,6 +470,7 @@ class Directory:
         if copies.resumed and self._resumption.began is None:
             self._invitations.load()
             self._resumption.begin()
+            self._expected_sinks.restore()
             self._sources.restore()
             self._invitations.restore()
             self._queue.go_on()

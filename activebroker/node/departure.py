@@ -28,7 +28,6 @@ from activebroker.node.dataplane.stages import Stages
 from activebroker.node.effects import Depart, EndSupplier, ForgetPeer, Legacy, SetTimer
 from activebroker.node.links.peers import Peers
 from activebroker.node.lost_output import LostOutput
-from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import Buffers
 from activebroker.protocol.gaps import Loss
@@ -90,11 +89,11 @@ class Departure:
             self._inlets.bookmarks.asked.add(body.inlet)
         match body:
             case Subscribe() if body.since is None or body.since.partitions is None:
-                return replace(body, bookmark=before.bookmarks.get(body.inlet, Bookmark()))
+                return replace(body, bookmark=self._inlets.bookmarks.for_request(body.inlet))
             case SubscribeAcross():
                 inlets = body.inlet, *(inlet for inlet, _ in body.resumes.values())
                 return replace(
-                    body, bookmarks={e: before.bookmarks.get(e, Bookmark()) for e in inlets}
+                    body, bookmarks={e: self._inlets.bookmarks.for_request(e) for e in inlets}
                 )
             case OpenSupplier(channel, name, again=True) if (channel, name) in before.streams:
                 at, time = before.streams[channel, name], before.published.get((channel, name))

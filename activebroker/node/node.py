@@ -449,7 +449,7 @@ class Node(Components):
         self.inlets.tick()
         self.outlets.sets.prune(self.plane.outlets)
         if self.directory is not None:
-            self.directory.tick()
+            self.directory.tick(self.detector.suspects())
         if self.departure.under_way:
             self.departure.end_if_done()
         self._ticking = bool(self.peers.links) or self.active or self.departure.under_way
@@ -483,6 +483,8 @@ class Node(Components):
     @property
     def active(self) -> bool:
         """Whether something is due by time alone, even without any peer."""
+        if self.directory is not None and self.directory.context.expected_sinks:
+            return True
         return self.inlets.active or bool(self.plane.stages.recent) or self.stages.active
 
     def _time(self) -> float:

@@ -39,6 +39,8 @@ def lose(node: Components, peer: str) -> None:
     left = node.departure.left("")  # now, with the subscribers at that peer
     if node.departure.departs and (node.orphaned or peer == node.context.directory):
         node.departure.note_lost(peer)
+    if peer == node.context.directory and not node.orphaned:
+        node.inlets.bookmarks.member_at = node.detector.member_at
     node.peers.drop(peer)
     node.context.effects.append(ForgetPeer(peer))
     _free(node, peer)

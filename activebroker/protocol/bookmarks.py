@@ -22,6 +22,9 @@ class Bookmark(msgspec.Struct, frozen=True):
     unfinished: tuple[str, ...] = ()  # suppliers that had ended, with events still on their way
     in_doubt: bool = False  # it was interrupted while it resumed
     floor: Offsets = {}  # see `EndSwitch`
+    # When its process was last known to be a member: a time of that process, which a request
+    # gives relative to now. Minus infinity if the process was told that it is declared dead.
+    member_at: float = 0.0
 
 
 class SubscriptionBegan(Message, frozen=True):

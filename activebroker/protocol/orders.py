@@ -153,6 +153,7 @@ class LogNotice(Request, frozen=True):
     direct: bool  # no sequencer is between the supplier and the log
     closed: bool = False
     lost: str = ""  # why
+    binds_all: bool = False  # even suppliers that open after its loss require it
 
 
 class FilterNotice(Request, frozen=True):

@@ -83,10 +83,11 @@ class DescribeConnector(Request, frozen=True):
 
 
 class ExpectSinks(Request, frozen=True):
-    """The caller adds sinks to these channels once they exist. This replaces its last request."""
+    """The caller adds sinks to these channels once they exist. It replaces earlier requests."""
 
     channels: tuple[str, ...]
     roots: tuple[str, ...] = ()  # whose sources may be meant for those sinks
+    broker: str = ""  # whose configuration declares them
 
 
 class StartSource(Request, frozen=True):

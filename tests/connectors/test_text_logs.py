@@ -342,6 +342,13 @@ def test_a_long_record_is_one_dead_letter_across_reads_and_restarts(monkeypatch,
     assert records == {0: "1 a", 2 + rest.count(b"\n"): "3 c\n d"} and len(bad) == 1
 
 
+def test_a_stored_cut_keeps_late_lines_out_of_its_record():
+    state = json.loads((STORED / "cut.json").read_text())
+    splitter = splitter_for(None, ReadOptions(multiline=r"\d "), state)
+    found, _ = decode(splitter.feed(b"2 b\n c\n late\n", True))
+    assert found[0]["line"] == "2 b\n c"
+
+
 def test_a_stored_position_inside_an_oversized_record_skips_its_rest():
     state = json.loads((STORED.with_name("logs_2") / "state.json").read_text())
     splitter = splitter_for(None, ReadOptions(multiline=r"\d "), state)

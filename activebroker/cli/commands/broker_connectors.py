@@ -202,7 +202,7 @@ class ConnectorStarter(threading.Thread):
 
     def _expect(self, fabric: Fabric) -> None:
         channels = tuple(each.channel for each in self._missing if each.kind == "sink")
-        fabric._membership.request(ExpectSinks(channels, self._roots))
+        fabric._membership.request(ExpectSinks(channels, self._roots, self._broker))
 
     def _report(self, about: object, text: str) -> None:
         if about not in self._reported and not self._stopped.is_set():

@@ -22,6 +22,7 @@ from activebroker.directory.persistence.format import (
     FLAG,
     GAPS,
     KEEPS_PLACE,
+    LACK,
     LARGE_STATE,
     LOADED,
     MOVED,
@@ -34,6 +35,7 @@ from activebroker.directory.persistence.format import (
     UNSAVED,
     Declaration,
     Derivation,
+    Lack,
     LargeState,
     Output,
     Progress,
@@ -139,6 +141,11 @@ def _derived(
         channel.recovery.stopped = stored.stopped
         channel.recovery.keeps_place = stored.stopped and KEEPS_PLACE in records.of(FLAG, name)
         channel.recovery.unsaved = UNSAVED in records.of(FLAG, name)
+        for supplier, value in sorted(records.of(LACK, name).items()):
+            lack = decode(value, type=Lack)
+            if lack.input is not None:
+                channel.recovery.lacks[supplier] = lack.input
+            channel.recovery.unbegun[supplier] = lack.input[0] if lack.input else lack.epoch or 0
         if isinstance(channel, Partitioner):
             cuts = (decode(value, type=Cut) for value in records.of(CUT, name).values())
             channel.cuts = tuple(sorted(cuts, key=lambda cut: (cut.upto, cut.supplier)))

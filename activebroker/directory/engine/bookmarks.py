@@ -7,6 +7,7 @@ channel's log delivers what it has of these events; the rest is reported as gaps
 
 from __future__ import annotations
 
+import math
 import sys
 from functools import reduce
 
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_FORMER_MEMBERS
+from activebroker.core.timeouts import LOST_AFTER, SUSPICION_LEAD
 from activebroker.directory.engine import gaps
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
@@ -106,6 +108,8 @@ def subscribed(
                 if gap.number > bookmark.heard and not gap.consumer:
                     _notify(context, channel, inlet, gap)
         _report(context, channel, inlet, missed)
+    if isinstance(channel, Root) and _may_predate_restart(context, bookmark):
+        gaps.report(context, channel, Cause.CONSUMER_AWAY, only=inlet)
     offsets = later(bookmark.offsets, begins)
     position.bookmark = replace(bookmark, offsets=offsets if bookmark.heard else {})
     otherwise = gaps.visible_to(context, _gaps(channel, inlet, logged), channel, inlet.node)
@@ -196,7 +200,16 @@ def _first_root(channel: Channel) -> Root:
 def _was_lost_earlier(context: Context, channel: Channel, inlet: Inlet, bookmark: Bookmark) -> bool:
     """Whether its process was declared dead before the fabric restarted."""
     lost, _ = _first_root(channel).ends.get(_absence(inlet), NOWHERE)
+    if bookmark.member_at == -math.inf and context.records.durable:
+        lost = context.graph.era
     return bookmark.heard < lost <= context.graph.era
+
+
+def _may_predate_restart(context: Context, bookmark: Bookmark) -> bool:
+    """Whether an earlier fabric without data directories had the time to declare a subscription's
+    process dead. The suppliers that have ended since then are forgotten."""
+    is_forgotten = 0 < bookmark.heard < context.graph.era and not context.records.durable
+    return is_forgotten and -bookmark.member_at - context.uptime > LOST_AFTER - SUSPICION_LEAD
 
 
 def _depends_on_ends(channel: Channel) -> bool:

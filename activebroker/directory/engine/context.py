@@ -11,12 +11,12 @@ from activebroker.core.timeouts import DISTANT_ORDER_TIMEOUT, ORDER_TIMEOUT
 from activebroker.directory.model.channels import Derived, Made, Relay
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet
+from activebroker.directory.persistence.format import Expectation
 from activebroker.directory.persistence.recorder import Recorder, reserved_streams
 from activebroker.directory.persistence.records import Records
 from activebroker.protocol.copies import Stored
 from activebroker.protocol.members import Invited, InvitedChanged
 from activebroker.protocol.messages import Body, CallBody
-from activebroker.protocol.sources import ExpectSinks
 from activebroker.protocol.specs import Member
 from activebroker.protocol.timers import DirectoryTimer
 
@@ -55,7 +55,7 @@ class Context:
         self.registrars: tuple[Member, ...] = ()  # the brokers that replicate this node, if any do
         self.unconfirmed = stored is not None  # by a majority of the data directories
         self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed
-        self.expected_sinks: dict[str, ExpectSinks] = {}  # by the node that adds them
+        self.expected_sinks: dict[str, Expectation] = {}  # that hold sources, by broker
         self.held_roots: list[str] = []  # below which the channel of such a sink is being derived
         self._offset: float | None = None  # of the wall clock from `now`
 
@@ -109,6 +109,11 @@ class Context:
     def time(self) -> float:
         """Seconds since 1970."""
         return self.now + self.start_clock()
+
+    @property
+    def uptime(self) -> float:
+        """Seconds since the directory was founded."""
+        return self.time - self.outside.era / 1e6
 
     def start_clock(self) -> float:
         if self._offset is None:  # the era is the time at which the directory was founded

@@ -24,6 +24,7 @@ from activebroker.directory.durability.copies import Copies
 from activebroker.directory.engine.changes import Change, Until
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.suspects import Suspects
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.names import central_brokers
 from activebroker.directory.placement.leases import Leases
@@ -75,6 +76,7 @@ class Membership:
         self._joining: dict[str, Member] = {}  # processes whose request to join waits
         self._answered: dict[tuple[str, str], float] = {}  # when, by accuser and accused
         self._cut_off: Member | None = None  # the last one that was expelled though it is heard
+        self.suspects = Suspects(context)
         self.broker_deaths = self.program_deaths = 0
         self._ranks = [self._me] if context.members[self._me].is_broker else []
 
@@ -144,10 +146,12 @@ class Membership:
             patience = SOON
 
         def answered(result: Any, error: ActiveBrokerError | None) -> None:
+            self.suspects.probed.remove(name)
             if error is not None and self._bears(name) is bearer:
                 self._outside.expel(name)
             then()
 
+        self.suspects.probed.append(name)
         self._outside.call(name, ReportNode(), patience, answered)
 
     # --- members come and go ------------------------------------------------------------------

@@ -34,7 +34,10 @@ def log_notices(
             continue
         is_closed = closed or (log.closed and log.cause == Cause.CLOSED)
         why = lost or (f"{log.name!r} has ended" if log.stopped or log.closed else "")
-        how = log.name, log.number, isinstance(log.parent, Root), is_closed, why
+        binds_all = log.spec.in_store and log.stopped and not log.closed
+        if binds_all:
+            why += ", as when another fabric takes its URL, and has to be closed"
+        how = log.name, log.number, isinstance(log.parent, Root), is_closed, why, binds_all
         for each in [*root.outlets.values(), *root.left.values()] if outlets is None else outlets:
             calls.append((each.node, LogNotice(each.id, *how)))
     return calls

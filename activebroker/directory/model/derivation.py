@@ -82,6 +82,8 @@ class Recovery:
     lacks: dict[str, tuple[int, Offset]] = field(default_factory=dict)
     owed: Offsets = field(default_factory=dict)  # the rounds that a partitioner had to repeat
     epochs: Offsets = field(default_factory=dict)  # see `recovery/epochs.py`
+    # By supplier, the start of a gap from before a restart. Its return begins an epoch.
+    unbegun: dict[str, int] = field(default_factory=dict)
     repeats: bool = False  # its filter is aligned, was recovered, and has not been reviewed since
     delivered: Offsets = field(default_factory=dict)  # the most that a subscriber has said it has
     counted: Offsets = field(default_factory=dict)  # see `StageSpec`; until its next checkpoint

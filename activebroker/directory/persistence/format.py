@@ -31,6 +31,8 @@ END = "end"  # see `Root.ends`
 FLAG, KEEPS_PLACE, UNSAVED = "flag", "keeps place", "unsaved"  # a kind, and its names
 UNFILTERED = "unfiltered"
 BOUNDARY, BATCH_ATTEMPT = "boundary", "batch attempt"
+LACK = "lack"  # a `Lack`, by supplier
+EXPECTED_SINKS = "expected sinks"  # of no channel: an `Expectation`, by broker
 GAPS = "gaps"  # all `GapRecord`s of a channel
 ANSWER = "answer"  # an `Answer` to a filter, by supplier
 DEVICE = "device"  # a `Device`, by supplier
@@ -40,6 +42,20 @@ MEMBER, AUDIT = "member", "audit"  # of no channel: an `Invited` and an `AuditEn
 MOVED = "moved"  # the name of the code record that has `Recovery.moved_as`
 BASE = "base"  # the name of the record of shared objects that the numbered ones follow
 STREAMS = "fabric", "", "streams"  # kind, channel and name: a number above those of all streams
+
+
+class Lack(msgspec.Struct, frozen=True):
+    """A supplier's entries in a filter's `Recovery.lacks` and `Recovery.epochs`."""
+
+    input: tuple[int, Offset] | None = None
+    epoch: int | None = None  # its first sequence number
+
+
+class Expectation(msgspec.Struct, frozen=True):
+    """The sinks that a broker has yet to add: see `ExpectSinks`."""
+
+    channels: tuple[str, ...]
+    roots: tuple[str, ...] = ()
 
 
 class Derivation(msgspec.Struct, frozen=True):

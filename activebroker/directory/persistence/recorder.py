@@ -10,7 +10,7 @@ from msgspec.msgpack import encode
 from activebroker.core.decoding import decode
 from activebroker.core.encoding import encoded
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
-from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Root
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Junction, Root, inputs_of
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Log, Partitioned, Partitioner, Sink
 from activebroker.directory.persistence.format import (
@@ -23,6 +23,7 @@ from activebroker.directory.persistence.format import (
     FLAG,
     GAPS,
     KEEPS_PLACE,
+    LACK,
     LARGE_STATE,
     LOADED,
     MOVED,
@@ -36,6 +37,7 @@ from activebroker.directory.persistence.format import (
     UNSAVED,
     Declaration,
     Derivation,
+    Lack,
     LargeState,
     Output,
     Progress,
@@ -46,7 +48,7 @@ from activebroker.filters import Envelope
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.copies import BLOCK, CODE
 from activebroker.protocol.letters import BLOCK_PREFIX
-from activebroker.protocol.specs import Checkpoint, Cut
+from activebroker.protocol.specs import NOWHERE, Checkpoint, Cut
 from derivation.protocol import InBlocks
 
 RESERVED = 1_000_000  # numbers of streams, ahead of those in use: a second's worth of an era
@@ -129,6 +131,8 @@ class Recorder:
         self.update(channel)
         self.shared(channel)
         records, name = self._records, channel.name
+        for supplier in sorted(records.of(LACK, name)):
+            self.lack(channel, supplier)
         if isinstance(channel, Partitioner):
             records.replace(CUT, name, _records_of(channel.cuts))
         if channel.recovery.moved_as is None:
@@ -161,6 +165,19 @@ class Recorder:
     def gaps(self, channel: Channel) -> None:
         if channel.gaps and channel in self._known:
             self._records.put(GAPS, channel.name, "", encode(channel.gaps))
+
+    def lack(self, channel: Derived, supplier: str) -> None:
+        """A filter's lost input of a supplier, or its epoch, may have changed."""
+        if channel not in self._known:
+            return
+        recovery = channel.recovery
+        lost, at = recovery.lacks.get(supplier), recovery.epochs.get(supplier)
+        if lost is not None and inputs_of(channel).get(supplier, NOWHERE) >= lost[1]:
+            lost = None
+        if (lack := Lack(lost, at[1] if at else recovery.unbegun.get(supplier))) != Lack():
+            self._records.put(LACK, channel.name, supplier, encode(lack))
+        else:
+            self._records.delete(LACK, channel.name, supplier)
 
     def cuts(self, channel: Partitioner, cuts: Iterable[Cut]) -> None:
         """A partitioner has made these cuts."""

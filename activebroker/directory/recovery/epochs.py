@@ -50,8 +50,16 @@ def supplier_returned(
             gaps.report(context, channel, cause, *span)
         elif inputs_of(channel).get(name, NOWHERE) < loss.retained:
             channel.recovery.lacks[name] = loss.first, loss.retained
+            context.recorder.lack(channel, name)
             if channel.recovery.restarted:
                 yield from _begin(context, channel, name, loss.first, begins)
+    if body.spool and stream == body.stream:
+        begins = stream, body.seq + body.backlog
+    for step in [each for each in context.graph.below(root) if name in each.recovery.unbegun]:
+        first = step.recovery.unbegun.pop(name)
+        if begins != NOWHERE:
+            yield from _begin(context, step, name, first, begins)
+        context.recorder.lack(step, name)
 
 
 def recovering(context: Context, channel: Derived, is_first: bool) -> Change[None]:
@@ -75,7 +83,7 @@ def recovering(context: Context, channel: Derived, is_first: bool) -> Change[Non
         for each in outlets:
             # A spool may have sent more before its restart than since.
             if not each.spooled and offsets.get(name := each.supplier or "", NOWHERE) > NOWHERE:
-                recovery.epochs[name] = offsets[name]
+                recovery.epochs[name] = max(offsets[name], unseen.get(name, NOWHERE))
         for name, first in firsts.items():
             at = recovery.epochs.get(name)
             is_same_stream = at is not None and at[0] == before.get(name, at)[0]
@@ -133,6 +141,7 @@ def _begin(
         elif at is not None and not (step.sequenced or isinstance(step, JoinBranch)):
             reached = yield from _reached(context, step, name, first)
             step.recovery.epochs[name] = at
+            context.recorder.lack(step, name)
             for stage in step.stages.values():
                 if stage.node in context.members and stage.id > step.recovery.fenced:
                     calls.append((stage.node, BeginEpoch(stage.id, name, at, reached)))

@@ -159,7 +159,7 @@ class Syncs:
             others = {each: lives for each, lives in outlet.logs.items() if each != name}
             outlet.logs = others if notice.closed else others | {name: not notice.lost}
             self._context.effects.append(ResumeOutlet(outlet.id))
-        if notice.closed or (notice.lost and known is None):
+        if notice.closed or (notice.lost and known is None and not notice.binds_all):
             return
         now = outlet.stream, _published(outlet)
         known = known or RequiredLog(notice.number, now, notice.direct)

@@ -49,10 +49,16 @@ class Bookmarks:
     ) -> None:
         self.before: Mapping[int, Bookmark] = {}  # by inlet, at the node before
         self.heard = 0
+        self.member_at: float | None = None  # see `Bookmark`; None until the fabric is lost
         self.asked: set[int] = set()  # inlets that have no bookmark until they have begun
         self.catching_up: dict[int, _CatchUp] = {}
         self._plane, self._context, self._deliver = plane, plane.context, deliver
         self._positions: dict[int, _Position] = {}
+
+    def for_request(self, inlet: int) -> Bookmark:
+        if (bookmark := self.before.get(inlet)) is None:
+            return Bookmark()
+        return replace(bookmark, member_at=bookmark.member_at - self._context.now)
 
     def opened(self, inlet: Inlet) -> None:
         if (bookmark := self.before.get(inlet.id)) is not None:
@@ -134,6 +140,7 @@ class Bookmarks:
     def left(self) -> dict[int, Bookmark]:
         """The bookmarks for the next node. A subscription that has switched has no position."""
         found = {}
+        member_at = self._context.now if self.member_at is None else self.member_at
         for id, inlet in self._plane.inlets.items():
             has_switched = self.heard and id not in self.asked and id not in self._plane.stages
             if not (has_switched or id in self._positions):
@@ -148,6 +155,7 @@ class Bookmarks:
                 unfinished=(*old.unfinished, *unfinished),
                 in_doubt=old.in_doubt or position.in_doubt,
                 floor=inlet.floor,
+                member_at=member_at if position.is_current else old.member_at,
             )
         return found
 

@@ -6,10 +6,12 @@ since the node itself may be the one that is cut off.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 from activebroker.core.errors import AccessDenied
 from activebroker.core.names import member_of
+from activebroker.core.timeouts import SUSPICION_LEAD
 from activebroker.node.context import Context
 from activebroker.node.effects import Knock
 from activebroker.node.links.peers import Peers
@@ -37,6 +39,16 @@ class FailureDetector:
         for peer in self._peers.silent(self._context.now, self._has_directory):
             if not self._accuse(peer):
                 yield peer
+
+    def suspects(self) -> list[str]:
+        """The peers that are about to be declared dead."""
+        return self._peers.silent(self._context.now + SUSPICION_LEAD, self._has_directory)
+
+    @property
+    def member_at(self) -> float:
+        """When this process was last known to be a member: see `Bookmark`."""
+        link = self._peers.links.get(self._context.directory)
+        return -math.inf if self._expelled else link.heard_at if link else self._context.now
 
     def knock(self) -> None:
         """At the directory's node, look for the brokers that should have been heard by now. Only

@@ -6,6 +6,7 @@ import threading
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from itertools import islice
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -15,6 +16,7 @@ import activebroker as ab
 from activebroker.core import errors
 from activebroker.fabric.broker.startup import leave, serve
 from activebroker.fabric.requests.logs import request_log
+from activebroker.io.stores import store_at
 from activebroker.io.stores.folder import FolderStore
 from activebroker.log.objects import presence
 from activebroker.node import orders
@@ -262,6 +264,15 @@ def test_a_later_fabric_is_refused_until_the_log_is_closed(rows, url, monkeypatc
         assert past(again) == [0, 1]
 
 
+def test_a_writer_reads_and_writes_the_stored_token(url):
+    stored = (Path(__file__).parents[1] / "log" / "stored" / "writer_1").read_bytes()
+    writer = presence.Presence(store := store_at(url), int(stored, 16))
+    assert store.get("writer") == stored
+    writer.close()
+    with pytest.raises(FileNotFoundError):
+        store.get("writer")
+
+
 def test_a_later_fabric_takes_the_log_of_a_silent_one_which_says_so(fabric, rows, url, monkeypatch):
     monkeypatch.setattr(presence, "LOG_WRITER_TIMEOUT", 0.0)
     rows.log(url)
@@ -270,12 +281,22 @@ def test_a_later_fabric_takes_the_log_of_a_silent_one_which_says_so(fabric, rows
         fabric.channel("other", Row).log(url.replace("?", "/?"))
     with ab.Fabric(brokers=["later"]) as later:
         again = later.channel("rows", Row)
+        reader = rows.subscribe(since=0, timeout=PATIENCE)
         again.log(url)
-        rows.supplier("old").publish(Row(-1))
-        until(lambda: stage(fabric).failure, "the status says why")
+        (old := rows.supplier("old")).publish(Row(-1))
+        with pytest.raises(errors.ActiveBrokerError, match="has taken over") as raised:
+            list(reader)
+        assert raised.value.cause == fabric.channel("rows.log").gaps()[0].cause == "log_taken"
+        for supplier in old, rows.supplier("new"):
+            supplier.publish(Row(-2))
+            with pytest.raises(errors.LogUnavailable):
+                supplier.flush(PATIENCE, acknowledged=True)
         publish(again, [1])
         assert past(again) == [0, 1]
     fabric.channel("rows.log").close()
+    rows.log(url.replace("store?", "own?"))
+    publish(rows, [2])
+    assert past(rows) == [2]
 
 
 def test_a_stored_fabric_resumes_the_log_and_bars_older_releases(url, tmp_path):

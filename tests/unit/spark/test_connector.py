@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,6 +14,7 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
+from brokers_for_tests import until
 from fields_for_tests import Thing, thing
 
 import activebroker as ab
@@ -252,3 +255,34 @@ def test_a_query_notices_another_log(scene: Scene) -> None:
         reader.latestOffset(end, reader.getDefaultReadLimit())
     with pytest.raises(NotInLog, match="was replaced"):
         first_batch(reader, end)
+
+
+@pytest.mark.parametrize("path", ["trades", "others"])
+def test_a_query_knows_its_log_when_retention_has_deleted_all(scene: Scene, path: str) -> None:
+    channels = {name: scene.logged(name) for name in ("trades", "others")}
+    for channel in channels.values():
+        publish(channel, Trade(0), Trade(1))
+    reader = stream_reader(scene)
+    end = reader.latestOffset(reader.initialOffset(), reader.getDefaultReadLimit())
+    reader.stop()
+    scene.logged(path, keep_seconds=0.01)
+    until(lambda: channels[path].positions().start == 2, "the events are deleted")
+    publish(scene.logged(path), Trade(2))
+    source = scene.source(path=path)
+    reader = source.streamReader(source.schema())
+    with pytest.raises(NotInLog, match="was replaced") if path == "others" else nullcontext():
+        assert reader.latestOffset(end, reader.getDefaultReadLimit())["position"] == 3
+    reader.stop()
+
+
+@pytest.mark.parametrize("key", ["checksum", "log"])
+def test_a_stored_offset_identifies_its_log(scene: Scene, tmp_path: Path, key: str) -> None:
+    stored = Path(__file__).parent / "stored" / "offsets_1"
+    shutil.copytree(stored / "trades", tmp_path / "trades")
+    publish(scene.logged("trades"), Trade(2))
+    offset = json.loads((stored / f"{key}.json").read_text())
+    reader = stream_reader(scene)
+    assert reader.latestOffset(offset, reader.getDefaultReadLimit())["position"] == 3
+    with pytest.raises(NotInLog, match="was replaced"):
+        reader.latestOffset(offset | {key: 1}, reader.getDefaultReadLimit())
+    reader.stop()
