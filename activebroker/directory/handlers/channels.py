@@ -252,6 +252,7 @@ class Channels:
                 f"The filter of channel {channel.name!r} was stopped: see its errors. Upgrade it, "
                 "or close the channel.",
                 cause=Cause.FILTER_STOPPED,
+                channel=channel.name,
             )
         right = right_of(self._context.invited, body.node)
         interest, right = restricted(right, channel, body.interest)

@@ -1,7 +1,7 @@
 """What a failure may cost. The one place that says so; everything else holds without exception.
 
-Each excuse is a documented limit. An error gets one by its cause, and only if the run had what that
-limit is about.
+An event may be missing or repeated only within a reported gap, or for a physical cause. An error
+gets an excuse by its cause, and only if the run had that failure.
 """
 
 from __future__ import annotations
@@ -76,12 +76,11 @@ class Excuse(StrEnum):
     LOG_CLOSED = "subscription: its log was closed while it was down"
     UNSAVED = "acknowledgement: a kept filter cannot be saved"
     UNLOGGED = "acknowledgement: events could not reach the log"
-    CUT = "events: the last of a supplier that has died"
-    STATE_LOST = "events: in the filters of a fabric that restarts without data"
-    AT_SUPPLIER = "events: in a filter at a supplier that has lost the fabric"
-    DROPPED = "events: dropped by a full spool after a lost node had sent them"
-    STOP_REPORTED = "reported: the gap of a stopped filter"
-    AHEAD = "events: a lost consumer was ahead of a keyed state"
+    CUT = "events: the unacknowledged ones of a supplier that has died"
+    AHEAD = "events: those of a dead supplier that only a lost consumer had"
+    STATE_LOST = "events: in a fabric that restarts without data"
+    DROPPED = "events: deleted by a full spool, and in a lost node"
+    REPORTED = "reported: the events of a gap"
 
 
 class Allowance:
@@ -141,8 +140,8 @@ class Allowance:
             case Cause.CANNOT_LOAD | Cause.REFUSED if node in world.refusing:
                 return Excuse.CANNOT_LOAD
             case Cause.NO_LOG if self._world.era and self._world.spools:  # no device is back yet
-                return Excuse.STATE_LOST
-            case Cause.FILTER_STOPPED if world.killers or world.costly:
+                return Excuse.NOT_RESTORED
+            case Cause.FILTER_STOPPED if self.may_have_stopped(str(error.details.get("channel"))):
                 return Excuse.ENDED_BEFORE
             case Cause.NO_LOG if self._lost_its_log(str(error.details.get("channel"))):
                 return Excuse.MISTAKE
@@ -165,6 +164,28 @@ class Allowance:
             isinstance(error, UnknownChannel) and error.details.get("channel") not in world.made
         )
         return Excuse.MISTAKE if unmade and (world.deaths or world.costly) else None
+
+    def may_have_stopped(self, channel: str) -> bool:
+        """Whether the filter of a channel, or one that feeds it, had a cause to stop."""
+        world = self._world
+        logs = [each.name for each in self._channels if each.content.filter is All]
+        causes = [*world.killers, *self._unlucky(), *(each.channel for each in world.costly)]
+        causes += [name for name, count in world.killed_with.items() if count > 1]
+        causes += [name for name in logs if any(disk.unread for disk in world.disks_of(name))]
+        is_garbled = any(each.suppliers for each in world.costly)
+        return is_garbled or any(self._may_feed(each, channel) for each in causes if each)
+
+    def _may_feed(self, step: str, channel: str) -> bool:
+        """Users' records lack tables and the second parents of joins, so these may feed any."""
+        above, below = self._record_of(step), self._record_of(channel)
+        if above is None or below is None or above.root is not below.root:
+            return True
+        return above.parent is None or below.parent is None or above.name in _lineage(below)
+
+    def _record_of(self, step: str) -> Channel | None:
+        """The name of a step begins with that of its channel."""
+        named = (each for each in self._channels if step.startswith(each.name))
+        return max(named, key=lambda each: len(each.name), default=None)
 
     def _lost_its_log(self, channel: str) -> bool:
         """Whether a user has closed a log of the channel."""
@@ -298,8 +319,8 @@ class Allowance:
         return lost and bool(self._world.era) and log.content.filter is All
 
     def unsent(self, supplier: Supplier, channel: Channel) -> bool:
-        """Whether a channel may lack what a filter beside a supplier had not sent when their
-        process lost the fabric."""
+        """Whether a filter beside a supplier has lost the fabric, and so has a cause to report a
+        gap."""
         host = supplier.host
         back = host.rejoins and bool(host.born) and supplier.channel is channel.root
         return back and channel.at_suppliers

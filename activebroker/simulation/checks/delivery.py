@@ -21,10 +21,12 @@ from activebroker.node.dataplane.stage.pace import WORK_BYTES
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.stage.store_log_stage import StoreLogStage
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.roles import (
     PartRole,
 )
 from activebroker.simulation.checks.allowance import Allowance, Excuse
+from activebroker.simulation.checks.gaps import reported
 from activebroker.simulation.model.broken_rows import seen_in
 from activebroker.simulation.model.expected_contents import Content, Element, Fits, Stream
 from activebroker.simulation.model.filters import REASON, Seen
@@ -131,7 +133,7 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
                 each.name == name and allowance.unsent(each, channel) for each in users.suppliers
             ):
                 for subscriber in subscribers:
-                    subscriber.allow_holes(1)
+                    subscriber.allow_reported(reported(users.world, channel.name))
             right, wrong = _fit(channel.content, name, subscribers, name in cut)
             if wrong and name in cut and any(each.first for each in mine):
                 right, still = _fit(channel.content.shortened(), name, subscribers, cut=True)
@@ -147,8 +149,7 @@ def deliveries(users: Users, allowance: Allowance) -> Iterator[str]:
             else:
                 channel.content.settled[name] = right
                 if any(each.falls_short(right) for each in subscribers):
-                    lost = Excuse.STATE_LOST if users.world.era else Excuse.AT_SUPPLIER
-                    allowance.use(Excuse.CUT if name in cut else lost)
+                    allowance.use(Excuse.CUT if name in cut else Excuse.STATE_LOST)
 
 
 def _fit(
@@ -184,9 +185,8 @@ class Subscriber:
     ) -> None:
         self._where = f"{_where(consumer)}, of {supplier}"
         self._sure = sure
-        # A filter with several parents puts the parent before a supplier's name.
-        told = (each for each in consumer.intake.gaps if not each.repeated)
-        self._told = [each for each in told if each.supplier.rpartition("/")[2] in ("", supplier)]
+        self._supplier = supplier
+        self._told = self._own(consumer.intake.gaps)
         self._has_holes = False
         self._got = [each for each in got if sure or each[2] != REASON]
         self._gaps = consumer.gaps if gaps is None else gaps
@@ -202,6 +202,17 @@ class Subscriber:
         self._reached, self._again = reached, again
         self._places = {seen: place for place, seen in enumerate(self._got)}
         self.strict = sure and not self._gaps and not consumer.first and consumer.last is None
+
+    def _own(self, gaps: Sequence[GapRecord]) -> list[GapRecord]:
+        """A filter with several parents puts the parent before a supplier's name."""
+        names = "", self._supplier
+        return [e for e in gaps if not e.repeated and e.supplier.rpartition("/")[2] in names]
+
+    def allow_reported(self, gaps: Sequence[GapRecord]) -> None:
+        """Its channel itself may lack the events of these gaps."""
+        self._told += self._own(gaps)
+        if count := sum(each.reports for each in self._told):
+            self._gaps, self._again, self.strict = self._gaps + count, sys.maxsize, False
 
     def allow_holes(self, count: int) -> None:
         """Its channel itself may lack so many runs of events, anywhere."""

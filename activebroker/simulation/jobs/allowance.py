@@ -1,43 +1,85 @@
-"""What a failure may cost a job. Each case is a limit that the guarantees document."""
+"""What a failure may cost a job: the events of a reported gap, and those that a physical cause
+has taken. Each answer is about one event."""
 
 from __future__ import annotations
+
+from itertools import takewhile
 
 from activebroker.core.errors import ActiveBrokerError, Cause, FilterStopped, LogUnavailable
 from activebroker.protocol.gaps import GapRecord
 from activebroker.simulation.checks.allowance import Allowance, Excuse
-from activebroker.simulation.checks.gaps import is_told, reported
+from activebroker.simulation.checks.gaps import reported
 from activebroker.simulation.jobs.chain import Chain
-from activebroker.simulation.jobs.publishers import Origin, Publisher
-from activebroker.simulation.jobs.readers import Reader
-from activebroker.simulation.model.job import BATCHES, LEFT, SHARED
+from activebroker.simulation.jobs.oracle import STREAMS
+from activebroker.simulation.jobs.publishers import Origin, Publisher, Publishers
+from activebroker.simulation.jobs.readers import DISK, Reader
+from activebroker.simulation.model.job import ALIGNED, BATCHES, LEFT, SHARED, Link
 from activebroker.simulation.world.host import Host
 from activebroker.simulation.world.world import World
 
+# Even without a known end, these gaps do not cover the events published after all faults.
+ABSENCES = Cause.STATE_LOST, Cause.OUTPUT_LOST, Cause.INPUT_LOST
+
 
 class Losses:
-    def __init__(self, world: World, chain: Chain, allowance: Allowance) -> None:
+    """Without a `reader`, a method is about any link of the chain."""
+
+    def __init__(
+        self, world: World, chain: Chain, allowance: Allowance, publishers: Publishers
+    ) -> None:
         self.allowance = allowance
-        self._world, self._chain = world, chain
+        self._world, self._chain, self._publishers = world, chain, publishers
 
-    def excuse(self, own: Publisher) -> Excuse | None:
-        """Why some events of a publisher may be missing."""
-        if self._world.era:
-            return Excuse.STATE_LOST
-        return self._cause(own) or (Excuse.STOP_REPORTED if self.stop_gaps(own) else None)
+    # --- reported gaps ------------------------------------------------------------------------
 
-    def stop_gaps(self, own: Publisher) -> list[GapRecord]:
-        """The gaps of stopped filters that were reported for a publisher."""
-        causes = Cause.FILTER_STOPPED, Cause.FILTER_REPAIRED
-        gaps = (gap for link in self._chain.links for gap in reported(self._world, link.kind))
-        return [each for each in gaps if each.cause in causes and each.supplier in ("", own.name)]
+    def gaps(self, own: Publisher, reader: Reader | None = None) -> list[GapRecord]:
+        """The gaps of filters that name a publisher, and whose cause the run had."""
+        if reader and (consumer := reader.consumer):
+            gaps = [*consumer.intake.gaps, *reported(self._world, consumer.channel.name)]
+        else:
+            depth = reader.depth if reader else self._chain.depth
+            gaps = reported(self._world, self._chain.name_at(depth))
+        return [each for each in gaps if _names(each, own) and self._had_cause(each, own, reader)]
 
-    def _cause(self, own: Publisher) -> Excuse | None:
-        if own.spooled and not self.is_cut(own):
-            is_unsure = own.spooled.dropped & own.spooled.fed and self.was_away(own)
-            return Excuse.DROPPED if is_unsure else None
-        if self.is_beside(own) and own.host in self._world.deaths:
-            return Excuse.AT_SUPPLIER
-        return Excuse.CUT if self.is_cut(own) else None
+    def _had_cause(self, gap: GapRecord, own: Publisher, reader: Reader | None) -> bool:
+        world, chain = self._world, self._chain
+        if gap.cause in ABSENCES and own.spooled:
+            return self.is_cut(own) or bool(self._dropped(own))
+        match gap.cause:
+            case Cause.STATE_LOST | Cause.OUTPUT_LOST:
+                return own.host in world.deaths and (self.is_beside(own) or _is_beside(reader))
+            case Cause.INPUT_LOST:
+                return own.host in world.deaths
+            case Cause.FILTER_STOPPED | Cause.FILTER_REPAIRED:
+                return self.allowance.may_have_stopped(gap.channel)
+            case Cause.FILTER_CHANGED:
+                return any(chain.asked.values()) and (bool(world.deaths) or chain.job.has(*ALIGNED))
+        return False
+
+    def is_told(self, origin: Origin, reader: Reader | None, repeated: bool = False) -> bool:
+        """Whether a gap says that an event may be missing, or `repeated`."""
+        gaps = self.gaps(origin.publisher, reader)
+        return any(each.repeated == repeated and not self._side(origin, each) for each in gaps)
+
+    def _side(self, origin: Origin, gap: GapRecord) -> int:
+        """-1 if an event is before a gap, 1 if it is after it, and 0 if it may be within."""
+        if origin.is_last and gap.cause in ABSENCES:
+            return 1
+        seq = self._publishers.seq_of(origin)
+        if seq is None or _is_of_results(gap) or gap.covers(gap.supplier, seq):
+            return 0
+        return -1 if seq < gap.first else 1
+
+    def lost_input(self, own: Publisher) -> list[GapRecord]:
+        """The reports that a recovered filter lacks events of a publisher."""
+        return [each for each in self.gaps(own) if each.cause == Cause.INPUT_LOST]
+
+    def may_fall_behind(self, own: Publisher) -> bool:
+        """Whether the program was told that new results may pass for duplicates."""
+        causes = Cause.INPUT_LOST, Cause.FILTER_CHANGED
+        return any(each.cause in causes and each.last is None for each in self.gaps(own))
+
+    # --- physical causes ----------------------------------------------------------------------
 
     def is_cut(self, own: Publisher) -> bool:
         """Whether its process has died, or has lost the fabric after the supplier was closed."""
@@ -47,58 +89,91 @@ class Losses:
         return is_gone or (supplier.closed and own.host in self._world.deaths)
 
     def is_beside(self, own: Publisher) -> bool:
-        """Whether a filter may have run in its process, without checkpoints."""
-        links, options = self._chain.links, self._world.options
-        is_first = bool(links) and links[0].kind in self._chain.at_supplier
-        if links and links[0].groups and links[0].kind not in SHARED and not options.data:
-            is_first = True  # its partitioner
-        return is_first and own.root == LEFT and not (options.causal or options.partitions)
+        """Whether a filter of the chain may have run in its process, without checkpoints."""
+        return bool(self._links_beside(own))
 
-    def may_lack(self, origin: Origin) -> bool:
-        excuse = self.excuse(own := origin.publisher)
-        is_reported = is_told(self.stop_gaps(own), own.name, origin.number)
-        if is_reported or excuse is Excuse.STOP_REPORTED:
-            return is_reported
-        if excuse is Excuse.CUT:
-            return origin.number >= own.acknowledged
-        if excuse is Excuse.DROPPED and own.spooled:
-            return origin.number in own.spooled.dropped or self._is_reported(origin)
-        if excuse is Excuse.AT_SUPPLIER and own.name != BATCHES and not self.is_cut(own):
-            return self._is_reported(origin)
-        return excuse is not None and not origin.is_last
+    def _links_beside(self, own: Publisher) -> list[Link]:
+        options = self._world.options
 
-    def _is_reported(self, origin: Origin) -> bool:
-        """Whether the program was told that an event was lost with its supplier's node."""
-        causes = Cause.STATE_LOST, Cause.OUTPUT_LOST, Cause.INPUT_LOST
-        gaps = (gap for link in self._chain.links for gap in reported(self._world, link.kind))
-        own = (each for each in gaps if each.cause in causes)
-        return not origin.is_last and is_told(own, origin.publisher.name, origin.number)
+        def may_be(link: Link) -> bool:
+            has_partitioner = bool(link.groups) and link.kind not in SHARED and not options.data
+            return has_partitioner or link.kind in self._chain.at_supplier
 
-    def gaps(self, reader: Reader, own: Publisher) -> int:
-        """How many runs of events a subscription may lack untold: it has lost its filter at their
-        supplier."""
-        return int(reader.consumer is not None and self.has_lost_filter(reader, own))
+        if own.root != LEFT or options.causal or options.partitions:
+            return []
+        return list(takewhile(may_be, self._chain.links))
 
-    def has_lost_filter(self, reader: Reader, own: Publisher) -> bool:
-        """Whether a narrow subscriber's filter ran at a supplier that has lost the fabric."""
-        is_beside = reader.narrow is not None and reader.narrow.by == "supplier"
-        return is_beside and not reader.depth and not own.spooled and own.host in self._world.deaths
+    def _secured(self, own: Publisher, reader: Reader | None) -> int:
+        """How many events have surely left a publisher's process. A flush waits neither for the
+        subscriptions that the process serves itself, nor for the state of its filters."""
+        beside = self._links_beside(own)
+        if any(each.partial or each.fails or each.kind == "idle" for each in beside):
+            return 0
+        if reader and reader.consumer and reader.depth <= len(beside):
+            return 0 if beside or reader.reads_root or _is_beside(reader) else own.acknowledged
+        return own.acknowledged
+
+    def _dropped(self, own: Publisher) -> set[int]:
+        """The events that a full spool has deleted while their other copy was in a lost node."""
+        spooled = own.spooled
+        return spooled.dropped & spooled.fed if spooled and self.was_away(own) else set()
+
+    def was_in_lost_fabric(self, origin: Origin, reader: Reader | None) -> bool:
+        """Whether a fabric without data directories may have had the only copy of an event, or
+        the only record of its delivery."""
+        own = origin.publisher
+        if not self._world.era or origin.is_last:
+            return False
+        if reader is None or own.supplier is None or own.supplier.channel.relayed:
+            return True
+        if reader.consumer:
+            return not reader.reads_root
+        is_log = reader.name == DISK and reader.depth == 1
+        return not (is_log and origin.number < own.acknowledged)
+
+    # --- events -------------------------------------------------------------------------------
+
+    def excuse(self, origin: Origin, reader: Reader | None = None) -> Excuse | None:
+        """Why an event may be missing."""
+        own = origin.publisher
+        if self.is_told(origin, reader):
+            return Excuse.REPORTED
+        if origin.number in self._dropped(own):
+            return Excuse.DROPPED
+        if self.was_in_lost_fabric(origin, reader):
+            return Excuse.STATE_LOST
+        is_unsent = self.is_cut(own) and origin.number >= self._secured(own, reader)
+        return Excuse.CUT if is_unsent else None
+
+    def is_lossy(self, own: Publisher) -> bool:
+        """Whether any event of a publisher may be missing or repeated in the chain."""
+        return bool(self._world.era or self.is_cut(own) or self._dropped(own) or self.gaps(own))
+
+    def stretch(self, origin: Origin) -> int | None:
+        """How many breaks of its stream precede an event; None if it may be within one. Between two
+        breaks, filters get every event once and keep their state."""
+        own = origin.publisher
+        sides = [self._side(origin, gap) for gap in self.gaps(own)]
+        sides += [origin.number - each for each in self._dropped(own)]
+        sides += [origin.is_last] * bool(self._world.era)
+        if self.is_beside(own) and (own.name == BATCHES or self.excuse(origin) is Excuse.CUT):
+            return None  # a filter at a supplier keeps no state between numbered batches
+        return sum(each > 0 for each in sides) if all(sides) else None
 
     def was_away(self, own: Publisher) -> bool:
         """Whether its node may have been lost. A source may have run anywhere."""
         return own.host in self._world.deaths if own.host else bool(self._world.deaths)
 
-    def may_repeat(self, reader: Reader, own: Publisher) -> bool:
-        """A filter at a supplier that has lost the fabric does not know the numbers of batches."""
-        is_lost = self.has_lost_filter(reader, own) or self.excuse(own) is Excuse.AT_SUPPLIER
-        return self.allowance.use(Excuse.AT_SUPPLIER if is_lost and own.name == BATCHES else None)
+    # --- requests -----------------------------------------------------------------------------
 
     def may_refuse_flush(self, own: Publisher, host: Host, error: ActiveBrokerError) -> bool:
         if not isinstance(error, FilterStopped | LogUnavailable):
             return self.allowance.refusal(error, host)
         if error.cause == Cause.HELD_UP and (self._world.killers or self._world.costly):
             return True  # its events are retained for a stopped filter, and none may be lost
-        has_cause = self.may_restart(own) or error.details.get("channel") == "unsaved"
+        has_cause = bool(self._world.era or self.gaps(own))
+        has_cause |= self.is_beside(own) and (own.name == BATCHES or self.was_away(own))
+        has_cause |= error.details.get("channel") == "unsaved"
         return self.allowance.use(Excuse.UNLOGGED if has_cause else None)
 
     def may_give_up(self, channel: str, cause: str) -> bool:
@@ -106,18 +181,17 @@ class Losses:
             return self.allowance.use(Excuse.UNSAVED)
         return self.allowance.given_up(cause)
 
-    def lost_input(self, own: Publisher) -> list[GapRecord]:
-        """The reports that a recovered filter lacks events of a publisher that continues."""
-        if self.excuse(own) not in (Excuse.AT_SUPPLIER, Excuse.DROPPED):
-            return []
-        gaps = (gap for link in self._chain.links for gap in reported(self._world, link.kind))
-        return [e for e in gaps if e.cause == Cause.INPUT_LOST and e.supplier == own.name]
 
-    def may_fall_behind(self, own: Publisher) -> bool:
-        """Whether the program was told that no new epoch could begin after such a loss."""
-        return any(each.last is None for each in self.lost_input(own))
+def _is_beside(reader: Reader | None) -> bool:
+    """Whether a subscriber has a filter of its own at the suppliers."""
+    return reader is not None and reader.narrow is not None and reader.narrow.by == "supplier"
 
-    def may_restart(self, own: Publisher) -> bool:
-        """Whether filters may have begun anew with the events of a publisher."""
-        is_kept = own.name == BATCHES and self.is_beside(own)
-        return is_kept or self.excuse(own) not in (None, Excuse.CUT)
+
+def _is_of_results(gap: GapRecord) -> bool:
+    """Whether a gap is in the stream of a window or pattern, which all publishers feed."""
+    return gap.supplier.rpartition("/")[2] in STREAMS.values()
+
+
+def _names(gap: GapRecord, own: Publisher) -> bool:
+    """A join puts its parent before the name of a supplier."""
+    return not gap.supplier or f"/{gap.supplier}".endswith(f"/{own.name}") or _is_of_results(gap)

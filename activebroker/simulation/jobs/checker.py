@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections import Counter
 from collections.abc import Hashable, Iterator
 from itertools import product
@@ -55,7 +56,7 @@ class Checker:
     ) -> None:
         self._world, self._chain, self._job = world, chain, chain.job
         self._publishers, self._losses, self._is_over = publishers, losses, is_over
-        self.lossy = [each for each in publishers.all if losses.excuse(each)]
+        self.lossy = [each for each in publishers.all if losses.is_lossy(each)]
         self._marks: Marks = {}
         self._listed: set[str] = set()  # forwarded by the link that selects by a table's keys
         self._expected = [Expected(self._published(LEFT))]  # by depth
@@ -156,6 +157,7 @@ class Checker:
         yield from self._positions(reader)
         if self._is_known(reader.depth):
             yield from self._compared(reader, got)
+            yield from self._before_restart(reader, got)
             yield from self._undecided(reader)
         else:
             yield from self._accounted(reader, got)
@@ -194,6 +196,22 @@ class Checker:
         return Reading(row.get("n", 0), due.group, row["trace"], marks=row.get("marks", ""))
 
     def _compared(self, reader: Reader, got: list[Row]) -> Iterator[str]:
+        yield from filter(None, (self._lane(reader, *each) for each in self._lanes(reader, got)))
+
+    def _before_restart(self, reader: Reader, got: list[Row]) -> Iterator[str]:
+        """The loss of a fabric excuses no repeat or disorder in what had arrived before."""
+        if not (self._world.era and self._world.founded and reader.consumer):
+            return
+        intake, restart = reader.consumer.intake, self._world.founded[0]
+        count = sum(map(len, intake.batches[: bisect(intake.times, restart)]))
+        for came, due in self._lanes(reader, got[:count]):
+            both = {e[:3] for e in came if not self._was_repeated(reader, e)} & {e[:3] for e in due}
+            seen, expected = ([e[:3] for e in rows if e[:3] in both] for rows in (came, due))
+            if wrong := compare(seen, expected, 0, True):
+                yield f"{wrong}, before the restart"
+
+    def _lanes(self, reader: Reader, got: list[Row]) -> Iterator[tuple[list[Row], list[Row]]]:
+        """The rows that came and that are due, for each sequence with a known order."""
         is_ordered = self._is_ordered(reader.depth)
 
         def lane(row: Row) -> Hashable:
@@ -206,60 +224,76 @@ class Checker:
         rows = self._published(RIGHT) if is_right else self._expected[reader.depth].rows
         came, due = grouped(got, lane), grouped((e for e in rows if reader.wants(e.group)), lane)
         for key in due | came:
-            if wrong := self._lane(reader, came.get(key, []), due.get(key, [])):
-                yield wrong
+            yield came.get(key, []), due.get(key, [])
 
     def _lane(self, reader: Reader, got: list[Row], due: list[Row]) -> str | None:
+        """Take out each row that has an excuse. The others have to be exactly right."""
         came = {row[:3] for row in got}
         due = [row for row in due if row[:3] in came or not self._was_missed(reader, row)]
-        seen, expected = [row[:3] for row in got], [row[:3] for row in due]
-        first = next((n for n, row in enumerate(due) if self._is_owed(reader, row)), len(due))
-        is_complete, losses = reader.has_stayed and self._is_over, self._losses
-        if (wrong := compare(seen, expected, first, is_complete)) is None:
+        if self._difference(reader, got, due) is None:
             return None
-        own = self._origins((due or got)[0].trace)[0].publisher
-        again = [row for row, count in Counter(got).items() if count > 1]
-        is_reported = all(self._was_repeated(reader, row) for row in again)
-        if again and (is_reported or losses.may_repeat(reader, own)):
-            return self._lane(reader, list(dict.fromkeys(got)), due)
-        letters = {trace for traces in self._chain.letters.values() for trace in traces}
-        once = [
-            row for row in dict.fromkeys(got) if row[:3] in expected or row.trace not in letters
+        use, expected = self._losses.allowance.use, {row[:3] for row in due}
+        letters = set(origins_of(" ".join(map(" ".join, self._chain.letters.values()))))
+        once: list[Row] = []
+        anywhere = set()  # a new fabric takes again what was not acknowledged, or is in a log
+        for row in got:
+            is_letter = row[:3] not in expected and not letters.isdisjoint(origins_of(row.trace))
+            is_lost = any(self._losses.was_in_lost_fabric(e, reader) for e in self._origins(row.trace))
+            if is_lost and (is_letter or row[:3] in expected):
+                anywhere.add(row[:3])
+                use(Excuse.STATE_LOST)
+            elif (is_letter or row in once) and self._was_repeated(reader, row):
+                use(Excuse.REPORTED)
+            else:
+                once.append(row)
+        tail = max((n + 1 for n, row in enumerate(due) if row[:3] in came), default=0)
+        owed = [
+            row
+            for n, row in enumerate(due)
+            if row[:3] not in anywhere
+            if row[:3] in came or not use(self._excuse(reader, row, n >= tail))
         ]
-        twice = [self._origins(row.trace)[0] for row in Counter(got) - Counter(once)]
-        if twice and all(is_told(losses.stop_gaps(own), own.name, e.number, True) for e in twice):
-            return self._lane(reader, once, due)
-        excuse, gaps = losses.excuse(own), losses.gaps(reader, own)
-        if not losses.allowance.use(excuse or (Excuse.AT_SUPPLIER if gaps else None)):
-            return wrong
-        if excuse is Excuse.STATE_LOST:
-            wrong = None  # a new filter takes again what was not acknowledged, or is in a log
-        elif excuse is Excuse.CUT and not gaps and not self._job.has(*ALIGNED, upto=reader.depth):
-            wrong = compare(seen, expected, first, False)
-        else:
-            wrong = compare(seen, expected, first, False, len(due) if excuse else gaps, len(due))
-        owed = [row[:3] for row in due if is_complete and self._is_certain(reader, row)]
-        lacking = [each for each in owed if each not in seen]
-        return wrong or (f"missing: {lacking}, which no failure explains" if lacking else None)
+        return self._difference(reader, once, owed)
+
+    def _difference(self, reader: Reader, got: list[Row], due: list[Row]) -> str | None:
+        first = next((n for n, row in enumerate(due) if self._is_owed(reader, row)), len(due))
+        is_complete = reader.has_stayed and self._is_over
+        return compare([row[:3] for row in got], [row[:3] for row in due], first, is_complete)
+
+    def _excuse(self, reader: Reader, row: Row, is_at_end: bool = True) -> Excuse | None:
+        """Why a row may be missing. A dead supplier loses only the end of its stream, unless a
+        filter reorders the stream or has died with it."""
+        for origin in self._origins(row.trace):
+            excuse = self._losses.excuse(origin, reader)
+            may_skip = self._job.has(*ALIGNED, upto=reader.depth)
+            may_skip |= bool(reader.depth) and self._losses.is_beside(origin.publisher)
+            if excuse and (excuse is not Excuse.CUT or is_at_end or may_skip):
+                return excuse
+        return None
 
     def _accounted(self, reader: Reader, got: list[Row]) -> Iterator[str]:
         """Of results that are not known: each event that cannot be lost is in one of them."""
         due = [row for row in self._expected[reader.depth].rows if reader.wants(row.group)]
         if Counter(row[:4] for row in got) == Counter(row[:4] for row in due):
             return
-        self._losses.allowance.use(self._losses.excuse(self.lossy[0]))
-        if not self._world.era and len(set(got)) < len(got):
-            yield f"once: {[row.trace for row, count in Counter(got).items() if count > 1]}"
+        again = [row for row, count in Counter(got).items() if count > 1]
+        for row in (each for each in again if not self._was_repeated(reader, each)):
+            if not any(self._losses.was_in_lost_fabric(e, reader) for e in self._origins(row.trace)):
+                yield f"once: {row.trace}"
         needs_partners = self._job.has("pattern", "interval_join", upto=reader.depth)
         if reader.has_stayed and self._is_over and not needs_partners:
             letters = (trace for own in self._chain.letters.values() for trace in own)
             came = set(origins_of(" ".join([*letters, *(row.trace for row in got)])))
             parts = (row._replace(trace=each) for row in due for each in origins_of(row.trace))
-            if lacking := {row.trace for row in parts if self._is_certain(reader, row)} - came:
+            owed = (row for row in parts if row.trace not in came and self._is_owed(reader, row))
+            use = self._losses.allowance.use
+            if lacking := {row.trace for row in owed if not use(self._excuse(reader, row))}:
                 yield f"missing: {sorted(lacking)} are in no result"
 
     def _was_repeated(self, reader: Reader, row: Row) -> bool:
-        """Whether a subscription was told that its switch may have repeated a row."""
+        """Whether a reader was told that a filter, or its own switch, may have repeated a row."""
+        if any(self._losses.is_told(each, reader, True) for each in self._origins(row.trace)):
+            return True
         told = reader.consumer.intake.gaps if reader.consumer else []
         seq = self._publishers.seq_of(self._origins(row.trace)[0]) or 0
         return is_told((e for e in told if e.cause == Cause.SWITCHED), row.supplier, seq, True)
@@ -285,15 +319,6 @@ class Checker:
     def _is_owed(self, reader: Reader, row: Row) -> bool:
         is_new = any(each.at > reader.since for each in self._origins(row.trace))
         return (reader.since == ALWAYS or is_new) and not self._was_missed(reader, row)
-
-    def _is_certain(self, reader: Reader, row: Row) -> bool:
-        """Whether it is owed in spite of the failures."""
-        origins = self._origins(row.trace)
-        if self._losses.gaps(reader, origins[0].publisher) and not any(e.is_last for e in origins):
-            return False
-        if reader.consumer and reader.reads_root and self._losses.is_cut(origins[0].publisher):
-            return False  # a flush does not wait for the subscriptions of its own channel
-        return self._is_owed(reader, row) and not any(map(self._losses.may_lack, origins))
 
     def _gained(self, reader: Reader, content: object, trace: str) -> Iterator[str]:
         """An added aggregate is None in the windows that were open, and right in the others."""
@@ -345,7 +370,7 @@ class Checker:
         if not reader.has_stayed:  # a source parses nothing for a filter without subscribers
             lacking = Counter(e for e in lacking if self._origins(e)[0].publisher.host)
         for trace in (got - due) + lacking:
-            lost = (self._losses.has_lost_filter(reader, e.publisher) for e in self._origins(trace))
+            lost = (self._losses.excuse(e, reader) for e in self._origins(trace))
             is_report = trace.startswith(NO_EVENT) and self._world.costly
             if not (is_report or self._is_lossy(trace) or any(lost)):
                 yield f"letters: its filter has {got[trace]} for {trace}"
@@ -356,9 +381,14 @@ class Checker:
         return bool(self.lossy) and self._job.has(*SHARED, upto=depth + 1)
 
     def _is_lossy(self, trace: str) -> bool:
-        """A letter without an event reports a loss."""
-        publishers = [each.publisher for each in self._origins(trace)] or self.lossy
-        return any(each in self.lossy for each in publishers)
+        """Whether an event may be lost, or follows a loss of its own supplier, which changes states
+        and lateness. A letter without an event reports a loss."""
+        if not (self.lossy and (origins := self._origins(trace))):
+            return bool(self.lossy)
+        return any(self._losses.excuse(e) or self._losses.stretch(e) != 0 for e in origins)
+
+    def _stretch(self, row: Row) -> int | None:
+        return self._losses.stretch(self._origins(row.trace)[0])
 
     def _note_marks(self, marks: str) -> Iterator[str]:
         for kind, trace, version, count in (each.split("|") for each in marks.split()):
@@ -381,12 +411,13 @@ class Checker:
         rows = [row for row in expected.rows if row.trace in marks and row.group != POISONED]
         if self._job.has(*ALIGNED, upto=depth):  # that may hold a wrong time past its stream's end
             rows = [row for row in rows if row.n < WRONG_TIME]
-        for lane in grouped(rows, lambda row: (row.supplier, row.stream, row.group)).values():
-            own = self._origins(lane[0].trace)[0].publisher
-            if self._losses.may_restart(own) or self._was_flushed(depth + 1):
+        lanes = grouped(rows, lambda row: (self._stretch(row), row.supplier, row.stream, row.group))
+        for (breaks, *_), lane in lanes.items():
+            if breaks is None or self._was_flushed(depth + 1):
                 continue
             self._world.counts["states checked"] += len(lane)
-            yield from self._versions(link, depth, lane)
+            if not self._world.era:  # a program restores the version that it knows
+                yield from self._versions(link, depth, lane)
             if self._mixes_losses(kind) or (link.varies and kind in FUNCTIONS):
                 continue
             counts, due = (
@@ -395,6 +426,9 @@ class Checker:
             )
             if kind in ("arrival", "join"):
                 due = sorted(counts)
+            elif breaks:  # the count continues from an unknown value
+                modulus = 2 if kind == "rules" else TIMER
+                counts, due = ([(n - each[0]) % modulus for n in each] for each in (counts, due))
             elif kind == "keyed" and not self._has_known_times(depth):
                 counts, due = ([count % TIMER for count in each] for each in (counts, due))
             if counts != due:
@@ -412,7 +446,7 @@ class Checker:
         for key, own in grouped(seen, instance).items():
             counts = sorted(self._marks[link.kind][row.trace][1] % TIMER for row in own)
             is_wrong = len(set(counts)) < len(counts) or counts[-1] > sizes[key]
-            if is_wrong and not self._losses.may_restart(self._origins(own[0].trace)[0].publisher):
+            if is_wrong and self._stretch(own[0]) is not None:
                 yield f"history: {link.kind} counts {sizes[key]} events of {key} as {counts}"
             elif link.reads and not is_wrong:
                 yield from self._remembered(link.kind, own)
@@ -466,7 +500,7 @@ class Checker:
 
     def _lacked_a_row(self, row: Row) -> bool:
         """An event that any link does not want may be dropped further up."""
-        may_lack = any(map(self._losses.may_lack, self._origins(row.trace)))
+        may_lack = any(map(self._losses.excuse, self._origins(row.trace)))
         is_owed = self._is_over and not may_lack and row.gate % 10 != UNWANTED
         return is_owed and row.group in DELETABLE
 

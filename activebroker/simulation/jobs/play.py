@@ -94,7 +94,7 @@ class Play:
         self._readers = Readers(programs, chain)
         self._table = TableOwner(programs, chain, scenario.seed)
         self._groups = Groups(users)
-        self._losses = Losses(self._world, chain, allowance)
+        self._losses = Losses(self._world, chain, allowance, self._publishers)
         self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
         self._given_up: dict[str, str] = {}
         self._has_rest = False  # the links that start in the past have been asked for

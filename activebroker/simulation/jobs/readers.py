@@ -58,6 +58,7 @@ from predicate_extract import Predicate
 from predicate_extract.algebra import projection
 
 SINK, MIRROR = "out", "mirror"
+DISK = "the log's disk"
 ALWAYS = -math.inf
 OPTIONAL = "group", "gate", "marks", "blob", "ones.even", "ones.odd"  # for a subscription
 
@@ -115,7 +116,7 @@ class Readers:
         chain, world = self._chain, self._world
         for depth, link in enumerate(chain.links, 1):
             if link.kind == "log":
-                self.all.append(Reader("the log's disk", depth, ALWAYS, self._logged))
+                self.all.append(Reader(DISK, depth, ALWAYS, self._logged))
         if world.options.members:
             depth = chain.depth - (chain.name_at(chain.depth) == "rules")  # refused to members
             parent, own = chain.name_at(depth), f"{MEMBER}.{MIRROR}"

@@ -85,6 +85,7 @@ class World(Surroundings):
     ) -> None:
         super().__init__(rng, options, record)
         self.kinds = Kinds()
+        self.founded: list[float] = []  # the times at which new fabrics began
         self.stored_logs = {}
         self.spools = {name: SpoolThread(self, name) for name in options.spools}
         # How often a filter's process has crashed, by channel and by the inputs of its checkpoint.
@@ -175,6 +176,7 @@ class World(Surroundings):
     def found(self) -> None:
         """After an outage the hub starts a new fabric."""
         self.era = int(self.env.now * 1e6)
+        self.founded.append(self.env.now)
         self.leaving.clear()
         hub = self.restart(HUB)
         self.down = False
