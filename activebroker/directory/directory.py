@@ -506,6 +506,7 @@ class Directory:
                 self._checkpoints.taken(body)
             case LettersPosted():
                 dead_letters.posted(self.context, body)
+                dead_letters.confirm(self.context, source, body.receipt)
             case GapFound(gap):
                 gaps.found(self.context, gap)
             case OutletDrained(outlet, stopped):

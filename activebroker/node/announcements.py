@@ -13,6 +13,7 @@ from activebroker.node.effects import DeliverGap
 from activebroker.protocol.bookmarks import SubscriptionBegan, SupplierEnded
 from activebroker.protocol.copies import OpenCopy, WriteCopy
 from activebroker.protocol.gaps import GapNotice
+from activebroker.protocol.letters import LettersStored
 from activebroker.protocol.members import FlowPermitted, InvitedChanged
 from activebroker.protocol.messages import (
     ExpectFlow,
@@ -30,6 +31,7 @@ Announcement = (
     | ExpectFlow
     | Greet
     | GapNotice
+    | LettersStored
     | SubscriptionBegan
     | SupplierEnded
     | ClientsChanged
@@ -68,5 +70,7 @@ def take_announcement(node: Components, source: str, body: Announcement) -> None
             node.inlets.bookmarks.heard = max(node.inlets.bookmarks.heard, gap.number)
             log.warning("%s", gap)
             node.context.effects += [DeliverGap(inlet, gap) for inlet in inlets]
+        case LettersStored(receipt):
+            node.stages.receipts.confirm(receipt)
         case Greet(peer):
             node.peers.greet(peer, node.context.now)

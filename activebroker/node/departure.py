@@ -63,12 +63,13 @@ class Departure:
         self._counting: list[Outlet] = []  # of its filters, which may end before it has gone
         self._beside: list[tuple[Outlet, Stage]] = []  # suppliers' filters that end with it
         self._done = False
-        self._lost = LostOutput(plane)
+        self._lost = LostOutput(plane, stages.receipts)
         self._unacknowledged: dict[int, list[Batch]] = {}  # by supplier's stream
         self.is_durable = False  # its fabric has data directories
         self._had = {} if before is None else before.had
         self._before = before
         if before is not None:
+            stages.receipts.in_use = True
             inlets.bookmarks.before = before.bookmarks
             # Let outlets wait until the subscribers of before are back.
             resending = frozenset(e for e in before.streams if before.unacknowledged_of(*e))

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import product
 
 from activebroker.events import Batch
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.plane import Plane
+from activebroker.node.dataplane.stage.dead_letter_outbox import Receipts
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.protocol.flows import Events
 from activebroker.protocol.gaps import Loss
@@ -17,8 +18,8 @@ Stream = tuple[str, int]  # a supplier, and the number of its stream
 
 
 class LostOutput:
-    def __init__(self, plane: Plane) -> None:
-        self._plane = plane
+    def __init__(self, plane: Plane, receipts: Receipts) -> None:
+        self._plane, self._receipts = plane, receipts
         # Stages and flows may end before the node does.
         self._stages: dict[int, Stage] = {}
         self._channels: dict[int, str] = {}  # by flow
@@ -47,13 +48,18 @@ class LostOutput:
                 self._note((body.supplier, body.upto[0]), channel, int(batch.seqs.min()))
 
     def losses(
-        self, streams: Iterable[Stream], stopped: Iterable[str]
+        self, streams: Collection[Stream], stopped: Iterable[str]
     ) -> dict[Stream, tuple[Loss, ...]]:
         """All that is lost if the node ends now. The directory may not have learnt that the filters
         of some channels have `stopped`, and then starts them again."""
         failed = (each.spec.channel for each in self._stages.values() if each.outlet.error)
         for stream, channel in product(streams, (*stopped, *failed)):
             self._note(stream, channel, 0)
+        letters = [(channel, firsts) for _, channel, firsts in self._receipts.awaited]
+        letters += [(each.spec.channel, each.outbox.firsts) for each in self._stages.values()]
+        for stream, (channel, firsts) in product(streams, letters):
+            if stream[0] in firsts:
+                self._note(stream, channel, firsts[stream[0]])
         found: dict[Stream, list[Loss]] = {}
         for id, stage in self._stages.items():
             outlet, channel, envelope = stage.outlet, stage.spec.channel, stage.spec.envelope

@@ -159,6 +159,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         messages.MembersChanged,
         messages.Greet,
         gaps.GapNotice,
+        letters.LettersStored,
         bookmarks.SubscriptionBegan,
         bookmarks.SupplierEnded,
         messages.ExpectFlow,

@@ -80,6 +80,13 @@ class LettersPosted(Message, frozen=True):
     replayed: Replayed | None = None
     dropped: dict[str, Count] = {}  # by supplier, the first failure that has no letter
     covered: Covered | None = None
+    receipt: Count = 0  # asks for `LettersStored`
+
+
+class LettersStored(Message, frozen=True):
+    """The directory has stored all that a node has posted up to this receipt."""
+
+    receipt: Count
 
 
 class Run(msgspec.Struct, frozen=True):

@@ -35,7 +35,7 @@ from activebroker.protocol.flows import (
     TypeAnnounced,
 )
 from activebroker.protocol.gaps import GapFound, GapNotice
-from activebroker.protocol.letters import LettersPosted, Replayed
+from activebroker.protocol.letters import LettersPosted, LettersStored, Replayed
 from activebroker.protocol.members import BreachSeen, FlowPermitted, InvitedChanged
 from activebroker.protocol.orders import (
     Order,
@@ -354,6 +354,7 @@ Body = (
     | FlowPermitted
     | GapFound
     | GapNotice
+    | LettersStored
     | SubscriptionBegan
     | SupplierEnded
     | BreachSeen

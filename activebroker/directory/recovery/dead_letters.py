@@ -30,6 +30,7 @@ from activebroker.protocol.letters import (
     FeedLetters,
     Letter,
     LettersPosted,
+    LettersStored,
     Page,
     ReadLetters,
     Replayed,
@@ -63,6 +64,18 @@ def posted(context: Context, body: LettersPosted) -> None:
         _covered(context, channel, ledger, body.stage, body.covered)
     if context.records.durable and not channel.closed:
         _report(context, channel.whole, [*body.dropped.items(), *ledger.store.dropped])
+
+
+def confirm(context: Context, node: str, receipt: int) -> None:
+    """Answer a node that waits to hear that its letters are stored."""
+    member = context.members.get(node)
+
+    def answer() -> None:
+        if context.members.get(node) == member:
+            context.tell(node, LettersStored(receipt))
+
+    if receipt and member is not None:
+        context.records.after_storing(answer)
 
 
 def _covered(

@@ -27,7 +27,7 @@ from activebroker.node.dataplane.stage.activity import (
     Task,
 )
 from activebroker.node.dataplane.stage.checkpointer import Acknowledgement, CheckpointState
-from activebroker.node.dataplane.stage.dead_letter_outbox import in_pages
+from activebroker.node.dataplane.stage.dead_letter_outbox import Receipts, in_pages
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stage.states import BUSY, StageState
@@ -72,6 +72,7 @@ class Stages:
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
         self.made: Mapping[str, Offsets] = {}  # and how far they had counted their output
         self.unfiltered: dict[str, Sequence[Chunk]] = {}  # see `Legacy`
+        self.receipts = Receipts()
         self.stopped_at_suppliers: dict[int, str] = {}  # the channels of such stages
 
     def open(self, spec: StageSpec) -> Stage:
@@ -478,9 +479,14 @@ class Stages:
             )
         if stage.outbox.has_letters:
             urgent = gone or stage.inlet.quiet or stage.changer.is_under_way
+            firsts = stage.outbox.firsts
             if (posted := stage.outbox.take(context.now, urgent)) is not None:
                 for part in in_pages(posted):
                     context.send(context.directory, part, ())
+                if firsts and self.receipts.in_use and not stage.checkpointer.recovers:
+                    receipt = self.receipts.expect(spec.channel, firsts)
+                    asked = LettersPosted(spec.channel, spec.id, receipt=receipt)
+                    context.send(context.directory, asked, ())
         stage.outbox.urgent = False
         if stage.replay.under_way:
             if (outcome := stage.replay.take_outcome()) is not None:

@@ -238,7 +238,9 @@ class Checker:
         anywhere = set()  # a new fabric takes again what was not acknowledged, or is in a log
         for row in got:
             is_letter = row[:3] not in expected and not letters.isdisjoint(origins_of(row.trace))
-            is_lost = any(self._losses.was_in_lost_fabric(e, reader) for e in self._origins(row.trace))
+            is_lost = any(
+                self._losses.was_in_lost_fabric(e, reader) for e in self._origins(row.trace)
+            )
             if is_lost and (is_letter or row[:3] in expected):
                 anywhere.add(row[:3])
                 use(Excuse.STATE_LOST)
@@ -278,7 +280,9 @@ class Checker:
             return
         again = [row for row, count in Counter(got).items() if count > 1]
         for row in (each for each in again if not self._was_repeated(reader, each)):
-            if not any(self._losses.was_in_lost_fabric(e, reader) for e in self._origins(row.trace)):
+            if not any(
+                self._losses.was_in_lost_fabric(e, reader) for e in self._origins(row.trace)
+            ):
                 yield f"once: {row.trace}"
         needs_partners = self._job.has("pattern", "interval_join", upto=reader.depth)
         if reader.has_stayed and self._is_over and not needs_partners:
@@ -370,7 +374,10 @@ class Checker:
         if not reader.has_stayed:  # a source parses nothing for a filter without subscribers
             lacking = Counter(e for e in lacking if self._origins(e)[0].publisher.host)
         for trace in (got - due) + lacking:
-            lost = (self._losses.excuse(e, reader) for e in self._origins(trace))
+            lost = (
+                self._losses.excuse(each, reader) or self._losses.is_told(each, reader, True)
+                for each in self._origins(trace)
+            )
             is_report = trace.startswith(NO_EVENT) and self._world.costly
             if not (is_report or self._is_lossy(trace) or any(lost)):
                 yield f"letters: its filter has {got[trace]} for {trace}"

@@ -6,7 +6,7 @@ from scene_for_tests import FOUND_LOST, Scene, Source
 from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.numbered import begin_of
 from activebroker.protocol.requests import OpenSupplier
-from activebroker.simulation.model.filters import All, Count, Twice
+from activebroker.simulation.model.filters import All, Count, Faulty, Twice
 
 
 def numbers(sink):
@@ -59,6 +59,22 @@ def test_what_a_filter_at_a_supplier_loses_is_reported(filter, unsent, gaps):
     scene.net.run_for(3)
     assert set(numbers(sink)) == {0, 1, 2, 3 + unsent}
     assert told(sink) == gaps
+
+
+@pytest.mark.parametrize("unsent", [0, 2, 40])
+def test_dead_letters_that_a_filter_at_a_supplier_loses_are_reported(unsent):
+    scene = Scene(rejoining=True)
+    channel = scene.derive(Faulty, "supplier")
+    scene.subscribe("west", channel)
+    (source := scene.supplier("east", "A")).publish(0, 3, 0)
+    scene.net.run_for(3)
+    rejoin = cut_off(scene)
+    for _ in range(unsent):
+        source.publish(3)
+        scene.net.run_for(0.01)
+    rejoin(source)
+    lost = [e for e in scene.ask("west", ReadGaps(channel)) if e.cause == "output_lost"]
+    assert [(each.first, each.last) for each in lost] == [(3, 2 + unsent)] * bool(unsent)
 
 
 @pytest.mark.parametrize("shape", ["plain", "chain", "moved", "lost again"])

@@ -69,12 +69,32 @@ class _Span:
     letters: list[Letter] = field(default_factory=list)
 
 
+class Receipts:
+    """A node's failures that no recovery would repeat, until the directory has stored them."""
+
+    def __init__(self) -> None:
+        self.in_use = False  # the process may rejoin, and then reports what it has lost
+        self.awaited: deque[tuple[int, str, dict[str, int]]] = deque()
+        self._last = 0
+
+    def expect(self, channel: str, firsts: dict[str, int]) -> int:
+        """Returns the number of the receipt for the failures from these sequence numbers on."""
+        self._last += 1
+        self.awaited.append((self._last, channel, firsts))
+        return self._last
+
+    def confirm(self, receipt: int) -> None:
+        while self.awaited and self.awaited[0][0] <= receipt:
+            self.awaited.popleft()
+
+
 class LetterOutbox(Activity):
     """The failures of one stage that the directory does not know yet."""
 
     def __init__(self, spec: StageSpec) -> None:
         self.urgent = False  # a checkpoint has been taken, and they go before it
         self.resumed: Covered | None = None  # where a sink continues; that goes before them
+        self.firsts: dict[str, int] = {}  # by supplier, of those that recovery does not repeat
         self._spec = spec
         self._is_stored = spec.durable and not (spec.envelope and spec.envelope.author)
         self._spans: dict[tuple[str, int], _Span] = {}  # by the name and the number of the stream
@@ -105,6 +125,8 @@ class LetterOutbox(Activity):
         for supplier, group in groupby(lost, key=lambda each: each[0].supplier):
             name, run = supplier + suffix, list(group)
             span = self._span(name if name in taken else first, before, taken)
+            if not taken and (seqs := [each.seq for each, _ in run if each.seq >= 0]):
+                self.firsts[supplier] = min(*seqs, self.firsts.get(supplier, seqs[0]))
             span.count += len(run)
             span.overtaken |= overtaken
             self._lost.extend(zip(repeat(span), run))
@@ -143,7 +165,7 @@ class LetterOutbox(Activity):
             Failed(name, each.after, each.upto, each.count, (*each.letters[::-1],), each.overtaken)
             for (name, _), each in self._spans.items()
         )
-        self._spans, self._lost = {}, None
+        self._spans, self._lost, self.firsts = {}, None, {}
         return LettersPosted(self._spec.channel, self._spec.id, failed, types, dropped=dropped)
 
     def _new_buckets(self) -> tuple[Bucket, Bucket, Bucket]:
