@@ -16,7 +16,7 @@ from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.bursts import Bursts
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.model.channels import Channel, Derived, Made, Relay, Root
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Made, Relay, Root
 from activebroker.directory.model.demand import demand
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
@@ -98,9 +98,19 @@ class Pushdown:
 
     def feed_relays(self, channel: Channel) -> Change[None]:
         """Let the relays of a channel be sent what their subscribers want together."""
-        for relay in reversed(self._graph.relays_of(channel)):  # from the bottom up
-            unite = partial(self.bursts.wanted, relay)
-            if self._graph.rewant(relay, unite) and relay.own.id in channel.outlets:
+        relays = self._graph.relays_of(channel)
+        # A relay knows no event before its first, but a subscription may have missed some.
+        inlets = channel.inlets.values() if relays else ()
+        returning = [each.subscriber for each in inlets if _is_returning(each)]
+        asked = {
+            above.name
+            for relay in relays
+            if any(name in relay.subscribers for name in returning)
+            for above in relay.lineage
+        }
+        for relay in reversed(relays):  # from the bottom up
+            has_changed = self._graph.rewant(relay, partial(self.bursts.wanted, relay))
+            if (has_changed or relay.name in asked) and relay.own.id in channel.outlets:
                 order = SetPredicate(relay.feeder.id, relay.name, relay.interest)
                 (since,) = yield from Attempt[Offsets](
                     [(relay.feeder.node, order)], PUSHDOWN_TIMEOUT
@@ -269,3 +279,9 @@ def _served_before(root: Root, supplier: str, upto: Offsets) -> dict[str, Offset
 
 def _reports(outlets: Iterable[Outlet]) -> Calls:
     return [(each.node, ReportOffsets(each.id)) for each in outlets]
+
+
+def _is_returning(inlet: Inlet) -> bool:
+    """Whether a subscription is being connected after an absence."""
+    position = inlet.position
+    return position is not None and position.begins is not None and position.bookmark.heard > 0
