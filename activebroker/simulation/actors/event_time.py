@@ -254,7 +254,7 @@ class Timed:
         self._world.counts["late events"] += len(late)
         self._world.counts["timed results"] += len(self._results())
         if not cut and not (any(dropped) and self._users.options.blob >= HEAVY):
-            yield from self._compared(late)
+            yield from self._compared(late, allowance)
             if not is_partial:  # a supplier's time comes only with its panes
                 yield from self._prompt(set(late))
             self._world.counts["timed runs compared"] += 1
@@ -294,7 +294,7 @@ class Timed:
         items = (each for _, own in sorted(self._streams.items()) for each in own.items)
         return sorted((e for e in items if wants(e) and e.trace not in late), key=lambda e: e.n)
 
-    def _compared(self, late: Counter[str]) -> Iterator[str]:
+    def _compared(self, late: Counter[str], allowance: Allowance) -> Iterator[str]:
         kind, wanted = self._settings.kind, {each.trace for each in self._in_time(set())}
         own = {trace for each in self._streams.values() for trace in each.late()}
         if kind == timed.PARTIAL:  # its `where` comes after the watermark
@@ -302,7 +302,8 @@ class Timed:
         own &= wanted
         if wrong := [each for each, count in late.items() if count > 1 or each not in wanted]:
             yield f"late: dead letters twice, or for unwanted events: {wrong}"
-        streams = [] if self._has_lost_suppliers else self._streams.values()
+        was_absent = any(allowance.was_absent(each.host) for each in self._users.suppliers)
+        streams = [] if was_absent else self._streams.values()
         steady = {trace for e in streams if self._is_awaited(e.supplier) for trace in e.steady}
         self._world.counts["events of steady suppliers"] += len(steady)
         if early := sorted(steady.intersection(late) - own):

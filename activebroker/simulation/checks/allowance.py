@@ -353,6 +353,10 @@ class Allowance:
         is_cut_off = host.member.via in world.deaths or host.name in world.displaced
         return consumer.gaps if is_cut_off or not direct or supplier in consumer.strangers else 0
 
+    def was_absent(self, host: Host) -> bool:
+        """Whether event time may have advanced without the suppliers of a process."""
+        return host.name in self._world.deaths
+
     def ahead(self, consumer: Consumer) -> bool:
         """Whether a consumer may have got more of a `cut` stream than the state holds with which a
         keyed filter ends. It was not there to say so, and nobody else had those events."""

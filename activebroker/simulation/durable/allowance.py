@@ -75,6 +75,11 @@ class DurableAllowance(Allowance):
             return consumer.gaps
         return min(consumer.gaps, world.absences[consumer.host.name])
 
+    def was_absent(self, host: Host) -> bool:
+        """A fabric that restarts waits for its programs."""
+        is_late = self._durable.absences[host.name] > 0
+        return super().was_absent(host) and (is_late or not host.alive)
+
     def cut(self, supplier: Supplier, channel: Channel) -> bool:
         """A supplier that was closed does not publish again what was not acknowledged, and a
         channel that is closed does not wait for one that is away."""
