@@ -117,6 +117,8 @@ def test_it_is_told_at_a_relay_that_has_had_no_event(missed):
     for _ in range(missed):
         scene.publish(0)
     scene.offload(scene.source, "atlanta")
+    scene.net.kill("atlanta")
+    scene.net.run_for(FOUND_LOST)
     scene.resume()
     scene.publish(0)
     assert scene.numbers == [0, 1, 2 + missed]

@@ -3,6 +3,7 @@
 import pytest
 from planting_for_tests import Plants, found
 
+from activebroker.directory.engine import gaps
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.lost_output import LostOutput
 from activebroker.simulation.model.job import Job, Link
@@ -13,7 +14,19 @@ PLANTS.add("no epoch begins", Outlet, "begin_epoch")(lambda _: lambda *_: None)
 PLANTS.add("lost output is not reported", LostOutput, "losses")(lambda _: lambda *_: {})
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@PLANTS.add("a gap names another supplier", gaps, "supplier_in")
+def _(original):
+    return lambda stream: "another"
+
+
+@PLANTS.add("a gap has only its first event", gaps, "GapRecord")
+def _(original):
+    return lambda channel, cause, name, first, last, *rest: original(
+        channel, cause, name, first, first, *rest
+    )
+
+
+@pytest.mark.slow(sample=12, ci=2)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name, seed):

@@ -9,6 +9,8 @@ from activebroker.filters.aligned.aligner import Aligner
 from activebroker.filters.aligned.waiting import Waiting
 from activebroker.node.backlogs import Backlogs
 from activebroker.node.dataplane.stage.watermarks import TimeOrder
+from activebroker.simulation.actors.event_time import CLOSES, IDLES
+from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 from activebroker.simulation.model.timed_filters import PARTIAL
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.event_time import EVENT_TIME
@@ -78,7 +80,6 @@ FOUND = {
     "silence at the filter is taken for idleness": 117,
     "a parent without a supplier holds nothing": 705,
     "a filter recovers during a hand-over below it": 7_451_368,
-    "a recovered filter decides before its suppliers have resent": 7_425_589,
     "output gets the stream with which a supplier returns": 9,
     "the fastest supplier sets the watermark": 3,
     "progress messages are ignored": 3,
@@ -89,14 +90,27 @@ FOUND = {
 RESEEDED = {
     "no supplier is ever idle": 1,
     "a filter recovers during a hand-over below it": 1,
-    "a recovered filter decides before its suppliers have resent": 6,
 }
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", PLANTS)
+@pytest.mark.parametrize("name", FOUND)
 def test_a_fault_in_event_time_is_found(name):
     assert found(reseeded(draw(FIRST + FOUND[name]), RESEEDED.get(name, 0)), PLANTS[name])
+
+
+@pytest.mark.slow
+def test_a_decision_before_the_resent_events_is_found():
+    """With a slow disk, suppliers are open again for a while before they can resend."""
+    options = Options(1, 2, 1, slowest=0.01, rejoining=True, restarts=True, data=1, sync=2.0)
+    steps = (
+        *(Step(0.0, "open supplier", host) for host in range(2)),
+        Step(8.0, "derive timed", choice=2, times=IDLES | CLOSES),
+        *(Step(24.0, "publish timed", 0, supplier, 2, 0, 20, 2.0) for supplier in range(2)),
+    )
+    plant = PLANTS["a recovered filter decides before its suppliers have resent"]
+    outage = Fault(25.0, "outage", seconds=0.5)
+    assert "idle" in (found(Scenario(n, options, steps, (outage,)), plant) for n in range(1, 20))
 
 
 @pytest.mark.slow
