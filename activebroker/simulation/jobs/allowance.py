@@ -70,10 +70,6 @@ class Losses:
             return 0
         return -1 if seq < gap.first else 1
 
-    def lost_input(self, own: Publisher) -> list[GapRecord]:
-        """The reports that a recovered filter lacks events of a publisher."""
-        return [each for each in self.gaps(own) if each.cause == Cause.INPUT_LOST]
-
     def may_fall_behind(self, own: Publisher) -> bool:
         """Whether the program was told that new results may pass for duplicates."""
         causes = Cause.INPUT_LOST, Cause.FILTER_CHANGED

@@ -479,11 +479,8 @@ class Checker:
         """Versions that never go back explain what a reader saw and dropped."""
         marks, table = self._marks.get(link.kind + ROWS, {}), self._chain.table
         expected, latest = self._expected[depth + 1], Counter[Hashable]()
-        # Output that takes the offsets of lost output also gets the versions on record for these.
-        is_behind = depth and any(map(self._losses.lost_input, self.lossy))
-        is_unknown = self._world.era or is_behind
         for row in expected.rows if link.kind in ALIGNED else expected.inputs.values():
-            if is_unknown and not any(each.is_last for each in self._origins(row.trace)):
+            if self._world.era and not any(each.is_last for each in self._origins(row.trace)):
                 continue
             if row.trace in marks:
                 seen, time = marks[row.trace][1], row.n if link.reads == "as of" else None

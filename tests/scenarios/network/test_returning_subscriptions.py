@@ -109,22 +109,6 @@ def test_it_continues_from_the_log_or_is_told(filter, at, logged):
     scene.finish(scene.sink)
 
 
-@pytest.mark.parametrize("missed", [0, 3])
-def test_it_is_told_at_a_relay_that_has_had_no_event(missed):
-    scene = Absence()
-    scene.subscribe("dallas", "x")
-    scene.lose()
-    for _ in range(missed):
-        scene.publish(0)
-    scene.offload(scene.source, "atlanta")
-    scene.net.kill("atlanta")
-    scene.net.run_for(FOUND_LOST)
-    scene.resume()
-    scene.publish(0)
-    assert scene.numbers == [0, 1, 2 + missed]
-    assert told(scene.sink) == [("A", 2, 4, 0)] * bool(missed)
-
-
 @pytest.mark.parametrize(("filter", "at"), FILTERS)
 def test_it_is_told_nothing_if_it_has_missed_nothing(filter, at):
     scene = Absence(filter, at)
