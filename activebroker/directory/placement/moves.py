@@ -33,6 +33,7 @@ from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import origins
 from activebroker.directory.model.names import (
     broker_named,
+    brokers,
     channel_named,
     check_place,
     place_named,
@@ -225,7 +226,10 @@ class Moves:
         stopped_filters.check_move(self._graph, channel)
         for child in self._graph.children(channel):
             if isinstance(child, Partitioner) and child.at == SUPPLIER and not child.closed:
-                beside = self._graph.children(child)[0].at  # users cannot be asked to move it
+                # Users cannot be asked to move it. Its key groups may have restarted in programs.
+                known = brokers(self._members)
+                near = (each.at for each in self._graph.children(child) if each.at in known)
+                beside, *_ = *near, *known, CONSUMER
                 yield from self._move(child, replace(body, channel=child.name, to=beside))
                 self._context.recorder.update(child)
         nodes, engine = self._destination(channel, body)
