@@ -18,6 +18,7 @@ from activebroker.log.objects.writer import SIZES, Claim, ObjectLog, Sizes
 from activebroker.log.reader import Reader
 from activebroker.log.records import Record, Skip, Streams
 from activebroker.log.runs import in_runs
+from activebroker.log.search import searched
 from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.matching.assumptions import undecided
 from activebroker.node.inputs import Unread
@@ -107,6 +108,9 @@ class StageLog(ABC, Generic[L]):
 
     def position_of(self, time: int) -> int:
         return self._search.position_of(time, self._log._clock() if self._log else math.inf)
+
+    def has_dropped(self, time: int) -> bool:
+        return searched(self._search.path, lambda span: span.header(span.first).latest >= time)
 
     def position_after(self, offsets: Offsets) -> int:
         return self._search.position_after(offsets)

@@ -87,6 +87,7 @@ class Cause(StrEnum):
     REPLAY_DIFFERS = "replay_differs"  # from the output of a log that a sink has written before
     SINK_ENDED = "sink_ended"  # its source has continued for other consumers
     SWITCHED = "switched"  # the two channels of a switch do not meet at one event
+    RETENTION = "retention"  # a log has dropped events since the time that was asked for
     SEVERAL = "several"  # gaps with different causes were merged
     # Requests that are never carried out
     IS_LOG = "is_log"

@@ -258,6 +258,7 @@ class LogRead(Struct, frozen=True):
     since: Offsets = field(default_factory=dict)  # what `start` leaves out, if it was looked up
     error: Error | None = None
     before: Offsets | None = None  # all that lies before the place where a new subscriber begins
+    expired: bool = False  # retention has dropped events since the time of `start`
 
 
 class StateSnapshotted(Struct, frozen=True):

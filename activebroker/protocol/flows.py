@@ -120,6 +120,7 @@ class Skipped(Message, frozen=True):
     inlet: int
     upto: Offsets
     position: Count | None = None  # for a member of a group: it was sent all its events before it
+    expired: str = ""  # the log's name, if it has dropped events since the time that was asked for
 
 
 BEGUN: Offsets = {"": (0, 0)}  # no supplier has this name

@@ -106,6 +106,13 @@ def _report(context: Context, channel: Derived, dropped: list[tuple[str, int]]) 
             gaps.report(context, channel, cause, supplier, max(0, seq))
 
 
+def _report_unread(context: Context, channel: Derived, letters: list[Letter]) -> None:
+    """Report replayed letters whose results had no consumer."""
+    for supplier in dict.fromkeys(letter.supplier for letter in letters):
+        seqs = [max(0, letter.seq) for letter in letters if letter.supplier == supplier]
+        gaps.report(context, channel, Cause.CONSUMER_AWAY, supplier, min(seqs), max(seqs))
+
+
 def checkpointed(context: Context, channel: Derived, replayed: Replayed | None) -> None:
     """A filter has a new checkpoint, which has the effects of what was `replayed`."""
     if replayed is not None or context.records.of(SPAN, channel.whole.name):
@@ -253,6 +260,8 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
         if isinstance(answer, str):
             raise failure(answer, Cause.REFUSED)
         replayed += answer
+    if replayed and not (channel.inlets or isinstance(channel, Sink | Keeper)):
+        _report_unread(context, channel, fitting)
     return Round(replayed, listed[-1].number, upto, len(letters) - len(fitting), awaited)
 
 

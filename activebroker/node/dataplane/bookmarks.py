@@ -17,7 +17,7 @@ from activebroker.node.dataplane.plane import Plane
 from activebroker.node.effects import DeliverGap
 from activebroker.protocol.bookmarks import Bookmark, SubscriptionBegan, SupplierEnded
 from activebroker.protocol.flows import FlowDropped, FlowEnded
-from activebroker.protocol.gaps import GapFound
+from activebroker.protocol.gaps import GapFound, GapRecord
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import Offsets, later
 
@@ -113,6 +113,12 @@ class Bookmarks:
         if isinstance(item, FlowEnded):
             self._finish(inlet, item.finished and item.error is None)
 
+    def report(self, inlet: Inlet, gap: GapRecord) -> None:
+        """Report a gap to its subscription and to the directory."""
+        log.warning("%s", gap)
+        self._context.effects.append(DeliverGap(inlet.id, gap))
+        self._context.send(self._context.directory, GapFound(gap), ())
+
     def tick(self) -> None:
         now = self._context.now
         for id, each in list(self.catching_up.items()):
@@ -168,9 +174,7 @@ class Bookmarks:
         if flow.source != gone:
             self._plane.tell(flow.source, FlowDropped(flow.id, flow.outlet))
         for gap in () if is_whole else began.gaps:
-            log.warning("%s", gap)
-            self._context.effects.append(DeliverGap(inlet.id, gap))
-            self._context.send(self._context.directory, GapFound(gap), ())
+            self.report(inlet, gap)
         self._positions[inlet.id].in_doubt = False
         self._release(inlet)
 

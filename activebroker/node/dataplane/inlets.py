@@ -55,6 +55,7 @@ from activebroker.protocol.flows import (
     Skipped,
     StreamEnded,
 )
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.messages import FlowRefused
 from activebroker.protocol.roles import (
     RelayRole,
@@ -216,6 +217,8 @@ class Inlets:
         elif not isinstance(arrival.item, Skipped):
             self._pass(inlet, inlet.arrived(arrival.flow, arrival.item))
         elif (flow := inlet.flows.get(arrival.flow)) is not None and not flow.after:
+            if arrival.item.expired:
+                self._report_expired(inlet, arrival.item.expired)
             if (stage := self._plane.stages.get(inlet.id)) is None:
                 inlet.took(arrival.item.upto)
                 if arrival.item.position is not None:
@@ -223,6 +226,13 @@ class Inlets:
             else:
                 stage.inbox.skipped.update(arrival.item.upto)
                 self._plane.touch(inlet.id)
+
+    def _report_expired(self, inlet: Inlet, log_name: str) -> None:
+        cause = Cause.RETENTION.value
+        if (stage := self._plane.stages.get(inlet.id)) is None:
+            self.bookmarks.report(inlet, GapRecord(log_name, cause, consumer=self._context.me))
+        else:
+            stage.gaps.append(GapRecord(stage.spec.channel, cause))
 
     def distribute(self, source: str, head: Events, whole: Chunk) -> None:
         """Give each flow its share of a batch. Raises ProtocolError for a share that is none."""

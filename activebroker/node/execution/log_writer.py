@@ -90,6 +90,10 @@ class Store(Protocol):
         """A position before which no event has this time, in ns since 1970, or a later one."""
         ...
 
+    def has_dropped(self, time: int) -> bool:
+        """Whether retention has dropped an event of this time or a later one."""
+        ...
+
     def position_after(self, offsets: Offsets) -> int:
         """A position before which no event is beyond these offsets."""
         ...
@@ -152,7 +156,7 @@ class LogWriter:
     def read(self, asked: ReadLog) -> LogRead:
         """Read for a flow."""
         position, since = asked.position, Offsets()
-        before = None
+        before, expired = None, False
         if position is None:
             start = asked.start or Since()
             had = later(asked.since, start.had)
@@ -161,6 +165,8 @@ class LogWriter:
             position = self._begin(start, since)
             if not had:
                 before = later(self._store.offsets_at(position), since)
+                if start.time is not None and 0 < position == self._store.first:
+                    expired = self._store.has_dropped(start.time)
         items: tuple[Chunk | StreamEnded | Unread, ...] = ()
         if position < asked.upto:
             records = self._store.read(position, asked.upto, asked.nbytes, asked.interest)
@@ -170,7 +176,7 @@ class LogWriter:
                     f"The log has nothing from position {position:,} to {asked.upto:,}, which were "
                     "appended: look for what else has changed its files."
                 )
-        return LogRead(asked.stage, asked.flow, position, items, since, before=before)
+        return LogRead(asked.stage, asked.flow, position, items, since, None, before, expired)
 
     def close(self) -> None:
         self._store.close()

@@ -46,6 +46,7 @@ class MemoryLog:
         self._pending: list[Record] = []
         self.first = 0
         self.dropped: Offsets = {}
+        self._latest_dropped = -1
         self.fault = ""  # one of `DISK_FAULTS`
         self.failures = 0  # of writes, reads and attempts to open it
         self.unread = False  # a reader has met damage
@@ -114,7 +115,9 @@ class MemoryLog:
 
     def drop_before(self, position: int) -> None:
         """Keep only what is at a position or after it."""
-        gone = (each for each in self.records if each.position < position)
+        gone = [each for each in self.records if each.position < position]
+        times = (int(record.batch.times.max()) for record in gone if record.batch)
+        self._latest_dropped = max([self._latest_dropped, *times])
         self.dropped |= {each.supplier: each.upto for each in gone}
         self.records = [each for each in self.records if each.position >= position]
         self.first = position
@@ -157,6 +160,9 @@ class MemoryLog:
                 if at >= time:
                     return record.position + row
         return self.next
+
+    def has_dropped(self, time: int) -> bool:
+        return self._latest_dropped >= time
 
     def position_after(self, offsets: Offsets) -> int:
         for record in self.records:

@@ -158,6 +158,34 @@ def test_retention_before_the_start_is_no_error_only_for_all_that_is_left(fabric
         taken(exact.subscribe(timeout=PATIENCE))
 
 
+def test_a_time_that_retention_has_passed_is_a_gap(fabric, tmp_path):
+    channel = fabric.channel("short", Order)
+    channel.log(tmp_path, at="disk", segment_bytes=4096, keep_bytes=4096)
+    desk, times = channel.supplier(), []
+    for n in range(6):
+        times.append(datetime.now(UTC))
+        publish(desk, [n], "x" * 5000)
+    first = channel.positions().start
+    for since, causes in ((times[first], []), (times[first - 1], ["retention"])):
+        events = channel.subscribe(since=since, follow=False, timeout=PATIENCE)
+        assert taken(events) == list(range(first, 6))
+        assert [gap.cause for gap in events.gaps] == causes
+        derived = channel.derive(From, since=since)
+        assert taken(derived.subscribe(timeout=PATIENCE), 6 - first) == list(range(first, 6))
+        until(lambda d=derived, c=causes: [gap.cause for gap in d.gaps()] == c, "the gaps")
+
+
+def test_letters_that_are_replayed_for_nobody_are_a_gap(orders):
+    derived = orders.derive(lambda order: 1 / (order.n % 2), at="other")
+    with derived.subscribe():
+        publish(orders.supplier("desk"), range(1, 6))
+        derived.errors.wait(2)
+    derived.upgrade(lambda order: order.n >= 0)
+    assert derived.errors.replay() == 2
+    (gap,) = derived.gaps()
+    assert (gap.cause, gap.supplier, gap.first, gap.last) == ("consumer_away", "desk", 1, 3)
+
+
 def test_before_the_start_it_moves_and_is_reconfigured(fabric, orders):
     publish(orders.supplier(), range(10))
     large = orders.derive(From, since=0)

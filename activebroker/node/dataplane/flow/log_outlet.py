@@ -215,7 +215,7 @@ class LogOutlet(Outlet):
         cursor.position = answer.position
         if answer.before is not None:
             cursor.skipped.update(answer.before or BEGUN)
-            self._tell_skipped(subscriber, cursor)
+            self._tell_skipped(subscriber, cursor, self.channel if answer.expired else "")
         for item in answer.items:
             if isinstance(item, Unread):
                 self.totals.offered_events += item.events
@@ -357,10 +357,12 @@ class LogOutlet(Outlet):
             item = replace(item, positions=whole if rows is None else rows + self._shift)
         super()._put(subscriber, supplier, item)
 
-    def _tell_skipped(self, subscriber: Subscriber, cursor: Cursor) -> None:
+    def _tell_skipped(self, subscriber: Subscriber, cursor: Cursor, expired: str = "") -> None:
         position = cursor.untold
         if (cursor.skipped or position) and (flow := subscriber.flow) is not None:
-            self._queue(flow, Skipped(flow.spec.id, flow.spec.inlet, cursor.skipped, position))
+            self._queue(
+                flow, Skipped(flow.spec.id, flow.spec.inlet, cursor.skipped, position, expired)
+            )
         cursor.skipped, cursor.told = {}, position or cursor.told
 
     def _lacks(self, cursor: Cursor, flow: OutFlow) -> bool:
