@@ -231,6 +231,9 @@ class Aggregate(Operator):
 
         return self.where, build
 
+    def __keeps_earlier_where__(self) -> bool:
+        return bool(self._earlier)
+
     def _needs_of_waiting(self, type_: EventType) -> Projection:
         code = [of_function(key.function, type_)] if (key := key_function_of(self, "")) else []
         if self.where is not None and not self._earlier:

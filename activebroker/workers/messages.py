@@ -72,6 +72,7 @@ class Result(Struct, array_like=True):
     base: bytes | None
     cuts: list[bytes] = []
     uptake: Uptake | None = None
+    gaps: list[tuple[str, str, Number, Number]] = []
 
 
 class Reply(Struct, tag=True, omit_defaults=True):

@@ -12,7 +12,7 @@ import sys
 import numpy as np
 from msgspec.structs import replace
 
-from activebroker.core.errors import TEXT, LimitExceeded, ProtocolError, shortened
+from activebroker.core.errors import TEXT, Cause, LimitExceeded, ProtocolError, shortened
 from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events import ANY, Batch, TypeRegistry, load
 from activebroker.filters import Envelope, Failure, RunResult
@@ -104,6 +104,9 @@ class ReplyValidator:
         _require(bool(told.failures) or not told.stopped, "a stop without a failure")
         _require(told.late >= len(told.late_samples), "more late events than it counts")
         _require(self.envelope.shares != "" or (told.update, told.base) == (None, None), "updates")
+        for cause, _, first, last in told.gaps:
+            _require(cause in (Cause.SWITCHED, Cause.FILTER_CHANGED), "a wrong cause")
+            _require(0 <= first <= last < LARGEST, "a wrong range")
         return RunResult(
             [
                 (self._output(work, each) if each.type else _name(each.supplier), stream)
@@ -121,6 +124,7 @@ class ReplyValidator:
             standing=told.standing and self._standing(told.standing),
             cuts=told.cuts,
             uptake=told.uptake,
+            gaps={(cause, _name(name)): (first, last) for cause, name, first, last in told.gaps},
         )
 
     def _output(self, work: RunStage, piece: Piece) -> Batch:

@@ -366,6 +366,7 @@ class _Lane:
             result.base,
             result.cuts,
             result.uptake,
+            [(*key, *span) for key, span in result.gaps.items()],
         )
 
     def _piece(self, batch: Batch) -> Piece:

@@ -42,6 +42,7 @@ class Driven:
         self.type, self.pushed, self.store = type_, pushed, Store()
         self.events, self.late, self.failures, self.sent = [], [], [], 0
         self.blocks, self.written, self._seqs = (), 0, {}
+        self.gaps, self.ends = {}, []  # an end is a supplier, and the number of events before it
         self._executor = self._load()
         if self.envelope.alignment:
             self.run(opened=dict.fromkeys(suppliers, 1))
@@ -89,8 +90,12 @@ class Driven:
     def _do(self, work):
         (done,) = self._executor.carry_out(work)
         result = done.result
-        for batch in result.batches:
-            self.events += batch.events()
+        for item, _ in result.output:
+            if isinstance(item, str):
+                self.ends.append((item, len(self.events)))
+            else:
+                self.events += item.events()
+        self.gaps |= result.gaps
         self.late += [(each.supplier, each.seq) for each in result.late_samples]
         self.failures += result.failures
         return result.standing

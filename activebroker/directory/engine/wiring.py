@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Iterable
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from functools import reduce
+
+from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
 from activebroker.core.timeouts import ORDER_TIMEOUT, PUSHDOWN_TIMEOUT
@@ -80,9 +82,18 @@ class Wiring:
             if isinstance(channel, Derived) and has_waited_for(channel, inlet.id):
                 channel.subscribers.setdefault(inlet.subscriber, dict(inlet.had))
         new = {each.subscriber for _, each in missing if each.subscriber not in channel.subscribers}
+        # A watermark must not begin among events that a hop above has thinned. So those hops carry
+        # all events until the flow is open.
+        timed = [
+            inlet
+            for outlet, inlet in (missing if channel.root.outlets else ())
+            if inlet.subscriber in new and inlet.interest.tracked
+            if isinstance(channel, Derived) or self.graph.relay_at(outlet)
+        ]
         whole: Offsets = {}
         if isinstance(channel, Derived) and new:
-            whole = yield from self.pushdown.widen(channel)
+            with _unthinned(timed):
+                whole = yield from self.pushdown.widen(channel)
         resumed: set[int] = set()  # outlets of filters that may repeat output from a spool
         if isinstance(channel, Derived) and is_at_suppliers(channel):
             resumed = {o.id for o, _ in missing if device_filters.has_spool(self._context, o.node)}
@@ -93,7 +104,8 @@ class Wiring:
         for relay, subscriber in joined:
             if relay is not None:
                 relay.subscribers[subscriber] = {}
-        yield from self.pushdown.update(channel)
+        with _unthinned(timed):
+            yield from self.pushdown.update(channel)
         calls: Calls = []
         for flow, (relay, subscriber) in zip(flows, joined, strict=True):
             since = began = later(whole, flow.inlet.had) if subscriber in new else {}
@@ -137,6 +149,8 @@ class Wiring:
                 notice = RelayNotice(relay.own.id, subscriber, subscribers[subscriber])
                 self._context.ask(relay.own.node, notice)
         self._context.recorder.subscribers(channel, inlets)
+        if timed:
+            yield from self.pushdown.update(channel)
 
     def remove_inlet(self, channel: Channel, inlet: int) -> Change[None]:
         """Take an inlet that is gone for good out of the topology, and stop what flows into it."""
@@ -206,6 +220,19 @@ class Wiring:
     def stop_feeding(self, channel: Derived, stage: Stage) -> Calls:
         """The calls that stop what flows into a stage of a derived channel."""
         return self.close_flows(channel.parent, self.graph.into(stage.id), channel.name)
+
+
+@contextmanager
+def _unthinned(inlets: list[Inlet]) -> Iterator[None]:
+    """Let the inlets of filters with a watermark want all events meanwhile."""
+    before = [(inlet, inlet.interest) for inlet in inlets]
+    for inlet, interest in before:
+        inlet.interest = replace(interest, tracked=None, fields=interest.needs)
+    try:
+        yield
+    finally:
+        for inlet, interest in before:
+            inlet.interest = interest
 
 
 def _served_after(flow: Flow) -> Offsets:

@@ -340,8 +340,8 @@ def _orders(
             after[stage_id][outlet.id] = upto
             passed[stage_id] = later(passed[stage_id], widened[outlet.id])
     order = partial(ChangeStage, forgone=channel.recovery.forgone)
-    if channel.aligns and channel is channel.whole.entry:
-        pairs = zip(channel.branches, body.branches, strict=False)
+    if (entry := channel.whole.entry).aligns and channel not in entry.branches:
+        pairs = zip(entry.branches, body.branches, strict=False)
         order = partial(order, branches={name: (e.envelope, new) for e, (name, new) in pairs})
     return [
         (stage.node, order(id, change.id, change.envelope, after[id], passed[id]))

@@ -8,10 +8,10 @@ depends neither on batches nor on arrival. `event_time/alignment.py` says who co
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
-from typing import Any
 
 import msgspec
 import numpy as np
@@ -20,51 +20,29 @@ from activebroker.core import decoding
 from activebroker.core.streams import suffix_of
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints, SmallBatch
+from activebroker.filters.aligned.clock_check import ClockCheck
 from activebroker.filters.aligned.clock_guard import (
-    GATEWAY_TIMEOUT,
     Clock,
-    ClockGuard,
-    FastSupplier,
 )
-from activebroker.filters.aligned.cuts import MergeCut, Position, divided, position_after
-from activebroker.filters.aligned.waiting import LATE, TIMELESS, Marks, Place, Run, Shelved, Waiting
+from activebroker.filters.aligned.cuts import MergeCut, divided, position_after
+from activebroker.filters.aligned.merge import Merge, Supplier, later
+from activebroker.filters.aligned.waiting import (
+    AHEAD,
+    LATE,
+    TIMELESS,
+    Marks,
+    Place,
+    Run,
+    Shelved,
+    Waiting,
+    in_key_order,
+)
 from activebroker.filters.event_time.jumps import confirmed
 from activebroker.filters.event_time.placeholders import PARENT, is_placeholder, stands_for
 from activebroker.filters.event_time.timescale import Mask, Time, Times, TimeScale
 
 REMEMBERED = 1000  # suppliers whose streams have ended
 NEVER: Place = (math.inf, "", 0)
-
-
-class Supplier(msgspec.Struct, array_like=True):
-    """One whose stream has not ended."""
-
-    newest: Time | None = None
-    suspect: Time | None = None  # see `confirmed`
-    stream: int = 0
-    counts: bool = False  # it holds the watermark back; else it is new, or idle
-    # A supplier that continues after a restart is announced with a later stream. `stream` stays,
-    # since output that is made again has to get the same offsets.
-    announced: int = 0
-
-
-class Merge(msgspec.Struct):
-    """The state of an aligner, without its events. It is stored."""
-
-    suppliers: dict[str, Supplier] = {}
-    knocking: dict[str, int] = {}  # the streams of suppliers that wait for a decision to `join`
-    ended: dict[str, int] = {}  # the streams of the last suppliers that have ended
-    done: list[str] = []  # declared suppliers that have ended
-    ending: dict[str, int] = {}  # the streams of suppliers whose end has not been released yet
-    newest: Time | None = None  # of the suppliers that count, or did
-    watermark: Time | None = None  # up to which time has advanced
-    floor: Time | None = None  # up to which it advances next, by a decision
-    flush: Time | None = None  # the events before this go with that advance
-    runs: int = 0
-    released: int = 0
-    last: Position | None = None  # of the events that were released, if cuts are recorded
-    guard: ClockGuard | msgspec.UnsetType = msgspec.UNSET
-    unwanted: dict[str, tuple[int, int]] | msgspec.UnsetType = msgspec.UNSET  # see `Standing`
 
 
 class Saved(msgspec.Struct, array_like=True):
@@ -106,18 +84,19 @@ class Aligner:
         # What comes between a decision to advance and that advance must not take part in it.
         self._waiting, self._later = rooms
         self._bound: Place | None = None  # cached
-        self._clock: Clock | None = None
+        self.clocks: ClockCheck | None = None
 
     # -- input -----------------------------------------------------------------------------------
 
     def add(
         self, name: str, batch: Batch, times: Times, valid: Mask | None, wanted: Ints | None
-    ) -> None:
-        """Take a supplier's events. Those that are not `wanted` only advance its time."""
+    ) -> Batch | None:
+        """Take a supplier's events. Those that are not `wanted` only advance its time. Returns
+        those that events have overtaken by `release_early`."""
         supplier = self._supplier(name)
         marks: Marks | None = None
         keys = times
-        advancing = self._believed(name, times, valid)
+        advancing = valid if self.clocks is None else self.clocks.believed(name, times, valid)
         if advancing is None and self._jump is None and _rises(times, supplier.newest):
             self._advance(supplier, times[-1].item())
         else:
@@ -136,25 +115,31 @@ class Aligner:
             marks = None if marks is None else marks[rows]
         if len(keys):
             self._keep(Run(name, self._number(), keys, batch, marks))
+        if not (early := self.merge.early):
+            return None
+        overtaken = int(np.searchsorted(keys, early[0], "right" if name < early[1] else "left"))
+        return batch.slice(0, overtaken) if overtaken else None
 
     def progress(self, name: str, time: Time) -> None:
         """A supplier has published an event of this time, which is not sent."""
         self._advance(self._supplier(name), float(time) if self._scale.kind == "float" else time)
 
-    def end(self, name: str) -> None:
-        """A supplier's stream is complete."""
-        if (guard := self._guard) and guard.fast.pop(name, None):
-            self.wake(name)
+    def end(self, name: str, is_forwarded: bool) -> None:
+        """A supplier's stream is complete. An end that `is_forwarded` follows all its events."""
+        if (guard := self.merge.guard) and guard.fast.pop(name, None):
+            self.merge.wake(name)
         supplier = self._supplier(name)
         seen = [each for each in (supplier.newest, supplier.suspect) if each is not None]
-        keys = np.array([max(seen, default=self._scale.first)], self._scale.dtype)
-        self._keep(Run(name, self._number(), keys))
+        key = max(seen, default=self._scale.first)
+        if is_forwarded and self._jump is not None:
+            key = self._gather(name, key, self._plausible(key) if seen else math.inf)
+        self._keep(Run(name, self._number(), np.array([key], self._scale.dtype)))
         if supplier.counts:
             self._ended(name)
 
     def knock(self, name: str, stream: int) -> None:
         """Something has come from a supplier."""
-        if self._is_sidelined(name):
+        if self.merge.is_sidelined(name):
             return
         if not self.counts(name):
             self.merge.knocking[name] = max(stream, self.merge.knocking.get(name, 0))
@@ -169,15 +154,10 @@ class Aligner:
         elif stream > (self.merge.ended.get(name, -1) if known is None else known.announced):
             knocking[name] = max(stream, knocking.get(name, 0))
 
-    def wake(self, name: str) -> None:
-        """Let a supplier count again, if it is idle."""
-        if name in self.merge.suppliers and not self.counts(name):
-            self.merge.knocking.setdefault(name, 0)
-
     # -- decisions -------------------------------------------------------------------------------
 
     def counts(self, name: str) -> bool:
-        return name in self.merge.suppliers and self.merge.suppliers[name].counts
+        return self.merge.counts(name)
 
     def admit(self) -> bool:
         """Let the suppliers count that are declared, or have knocked. Returns whether there were
@@ -220,7 +200,7 @@ class Aligner:
             self.merge.suppliers[name].counts = False
             if for_good:
                 del self.merge.suppliers[name]
-                if guard := self._guard:
+                if guard := self.merge.guard:
                     guard.fast.pop(name, None)
                 if name.endswith(PARENT):  # it is announced again at each new place
                     self.merge.ended[name] = 0
@@ -236,99 +216,25 @@ class Aligner:
     def advance(self, time: Time | None, flush: bool) -> None:
         """Let the watermark advance to a time, with the events before that, or with all."""
         merge = self.merge
-        merge.floor, merge.flush = _later(merge.floor, time), _later(merge.flush, time)
+        merge.floor, merge.flush = later(merge.floor, time), later(merge.flush, time)
         if flush:
             merge.flush = math.inf
 
-    # -- wrong clocks ----------------------------------------------------------------------------
+    def release_early(self) -> None:
+        """Release all waiting events, although earlier ones may yet come."""
+        merge, limit = self.merge, self._plausible(self.merge.newest)
+        for run in self._waiting.runs():
+            if run.events and (rows := bisect_right(keys := run.keys.tolist(), limit)):
+                merge.early = later(merge.early or None, (keys[rows - 1], run.supplier))
+        self.advance(None, flush=True)
 
     def set_clock(self, clock: Clock) -> None:
-        """Guard the watermark by the broker's clock; see `clock_guard.py`."""
-        self._clock = clock
-        if self._guard is None and clock.decides:
-            guard = self.merge.guard = ClockGuard()
-            guard.admit(_later(clock.now, self.merge.newest), clock)
+        """Guard the watermark by the broker's clock."""
+        self.clocks = ClockCheck.of(self.merge, clock)
 
     def review_clocks(self) -> bool:
-        """Let time advance without the suppliers that are ahead of the clock, or believe them after
-        all. Returns whether the guard has decided anything since the last call."""
-        if (guard := self._guard) is None or (clock := self._clock) is None:
-            return False
-        for name, fast in guard.fast.items() if clock.decides else ():
-            if len(fast.times) < 2:
-                continue
-            time = min(fast.times)
-            if self.merge.newest is None and not self._doubts(name, time):
-                guard.admit(time, clock)
-            if time <= min(guard.ceiling, clock.now + guard.skew):
-                fast.times, guard.has_decided = [], True
-                self._advance(self._supplier(name), time)
-                self.wake(name)
-            elif self.counts(name) and clock.now - fast.right_at > GATEWAY_TIMEOUT * clock.second:
-                self.leave([name])
-                guard.has_decided = True
-        has_decided, guard.has_decided = guard.has_decided, False
-        return has_decided
-
-    @property
-    def fast_clocks(self) -> tuple[str, ...]:
-        """The suppliers whose last events are set aside."""
-        if (guard := self._guard) is None or not guard.fast or self._clock is None:
-            return ()
-        if not (self._clock.has_waited or self._known_times()):  # the others may yet agree
-            return ()
-        return tuple(name for name, fast in guard.fast.items() if len(fast.times) > 1)
-
-    @property
-    def _guard(self) -> ClockGuard | None:
-        return self.merge.guard if isinstance(self.merge.guard, ClockGuard) else None
-
-    def _believed(self, name: str, times: Times, valid: Mask | None) -> Mask | None:
-        """The valid times that may advance the watermark; None for all."""
-        if (guard := self._guard) is None or (clock := self._clock) is None:
-            return valid
-        own = times if valid is None else times[valid]
-        # An earlier place has made nothing of a time beyond the ceiling without a decision, unless
-        # it knew the supplier to be fast. So even a filter that repeats its output may decide.
-        while (beyond := own > guard.ceiling).any() and (clock.decides or name not in guard.fast):
-            time = own[beyond].min().item()
-            before = None if beyond.all() else own[~beyond].max().item()
-            if time > guard.limit(clock) and self._doubts(name, time, before):
-                break
-            guard.admit(time, clock)
-        if name not in guard.fast:
-            if not beyond.any():
-                return valid
-            guard.fast[name], guard.has_decided = FastSupplier(), True
-        fast, last = guard.fast[name], int(np.flatnonzero(~beyond).max(initial=-1))
-        if last >= 0 and (fast.times or beyond[:last].any()):
-            fast.times, fast.right_at = [], clock.now
-        fast.times = [*fast.times, *own[last + 1 :][-2:].tolist()][-2:]
-        if len(own) < len(times):  # events without a time need their place in the order too
-            fast.right_at = clock.now
-        if last >= 0 or len(own) < len(times):
-            self.wake(name)
-        within: Mask = times <= guard.ceiling
-        return within if valid is None else within & valid
-
-    def _doubts(self, name: str, time: Time, before: Time | None = None) -> bool:
-        assert self._guard is not None and self._clock is not None
-        merge = self.merge
-        names = chain(merge.suppliers, merge.knocking, merge.ended)
-        others = {e: self.counts(e) or e in merge.knocking for e in names if e != name}
-        known = self._known_times() + ([] if before is None else [before])
-        return self._guard.doubts(time, self._clock, known, others)
-
-    def _known_times(self) -> list[Time]:
-        if self.merge.newest is not None:
-            return [self.merge.newest]
-        times = (_later(each.newest, each.suspect) for each in self.merge.suppliers.values())
-        return [time for time in times if time is not None]
-
-    def _is_sidelined(self, name: str) -> bool:
-        """Whether a supplier does not count until it sends a time below the ceiling."""
-        is_fast = (guard := self._guard) is not None and name in guard.fast
-        return is_fast and not self.counts(name) and name not in self.merge.knocking
+        """Returns whether the guard has decided anything since the last call."""
+        return self.clocks is not None and self.clocks.review(self.progress, self.leave)
 
     # -- output ----------------------------------------------------------------------------------
 
@@ -376,7 +282,7 @@ class Aligner:
             return None
         merge, most = self.merge, None
         if merge.flush is not None:
-            most = _later(merge.floor, merge.watermark)
+            most = later(merge.floor, merge.watermark)
             most = self._scale.first if most is None else most
         runs.sort(key=lambda run: (run.supplier, run.number))
         keys = runs[0].keys if len(runs) == 1 else np.concatenate([run.keys for run in runs])
@@ -391,7 +297,7 @@ class Aligner:
         found = Released(runs, order, keys, marks, merge.released, merge.watermark, most)
         merge.released += len(keys)
         last = keys[-1].item() if most is None else min(keys[-1].item(), most)
-        merge.watermark = _later(merge.watermark, last if last > self._scale.first else None)
+        merge.watermark = later(merge.watermark, last if last > self._scale.first else None)
         return found
 
     def settle(self, closing: bool) -> Time | None:
@@ -400,7 +306,9 @@ class Aligner:
         self._complete_advance()
         if not self.has_more(closing) and merge.newest is not None:
             time = min(self.bound[0], self.latest)
-            merge.watermark = _later(merge.watermark, time if time > self._scale.first else None)
+            merge.watermark = later(merge.watermark, time if time > self._scale.first else None)
+        if merge.early and merge.watermark is not None and merge.watermark > merge.early[0]:
+            merge.early = msgspec.UNSET
         self._waiting.shelve()
         return merge.watermark
 
@@ -462,7 +370,7 @@ class Aligner:
     @property
     def first_believed(self) -> Time | None:
         """As `first_waiting`, without the events that are ahead of the broker's clock."""
-        first, guard = self.first_waiting, self._guard
+        first, guard = self.first_waiting, self.merge.guard
         return None if guard and first is not None and first > guard.ceiling else first
 
     def ahead(self, most: int) -> tuple[str, ...]:
@@ -473,7 +381,7 @@ class Aligner:
         return tuple(
             name
             for name in sorted(self._waiting.suppliers)
-            if self._is_sidelined(name)
+            if self.merge.is_sidelined(name)
             or (name in known and self._watermark(known[name]) >= least and name != self.bound[1])
         )
 
@@ -506,10 +414,40 @@ class Aligner:
     def _complete_advance(self) -> None:
         merge = self.merge
         if self.advances and not self.has_more(closing=False):
-            merge.watermark = _later(merge.watermark, merge.floor)
+            merge.watermark = later(merge.watermark, merge.floor)
             merge.floor = merge.flush = None
             self._waiting.copy(self._later)
             self._later.close()
+
+    def _plausible(self, newest: Time | None) -> Time:
+        """The latest time after `newest` that `max_jump` does not take for a wrong one."""
+        if self._jump is None or newest is None:
+            return math.inf
+        return newest + max(self._jump, self._lateness)
+
+    def _gather(self, name: str, key: Time, limit: Time) -> Time:
+        """Find the key for the end of a stream, from `key` on. The events beyond `limit` get that
+        key too, since the filters below would wait for an end that followed a wrong time."""
+        room, parked = self._room(), [run for run in self.parked if run.supplier == name]
+        ends = (run.number for run in chain(room.runs(name), parked) if run.batch is None)
+        began, wrong = max(ends, default=0), []
+
+        def trimmed(run: Run) -> Run | None:
+            nonlocal key
+            if run.supplier != name or run.number <= began:
+                return run
+            if (rows := bisect_right(run.keys.tolist(), limit)) < len(run.keys):
+                wrong.append(run.part(rows, len(run.keys)))
+                run = run.part(0, rows)
+            key = max([key, *run.keys[-1:].tolist()])
+            return run if rows else None
+
+        room.trim(name, trimmed)
+        self.parked = list(filter(None, map(trimmed, self.parked)))
+        for run in in_key_order(wrong):
+            keys, marks = np.full_like(run.keys, key), np.full(len(run.keys), AHEAD, np.uint8)
+            self._keep(replace(run, number=self._number(), keys=keys, marks=marks))
+        return key
 
     def _find_placeholders(self) -> None:
         self.awaited = tuple(filter(is_placeholder, self.merge.suppliers))
@@ -539,7 +477,7 @@ class Aligner:
         return self._waiting if self.merge.flush is None else self._later
 
     def _keep(self, run: Run) -> None:
-        if self.counts(run.supplier) or self._is_sidelined(run.supplier):
+        if self.counts(run.supplier) or self.merge.is_sidelined(run.supplier):
             self._room().add(run)
         else:
             self.parked.append(run)
@@ -552,9 +490,9 @@ class Aligner:
         return self.merge.runs
 
     def _advance(self, supplier: Supplier, time: Time) -> None:
-        supplier.newest = _later(supplier.newest, time)
+        supplier.newest = later(supplier.newest, time)
         if supplier.counts:
-            self.merge.newest = _later(self.merge.newest, time)
+            self.merge.newest = later(self.merge.newest, time)
             bound = self._bound
             if bound is not None and self.merge.suppliers.get(bound[1]) is supplier:
                 self._bound = None
@@ -574,16 +512,12 @@ class Aligner:
                 known, supplier.newest, supplier.suspect, self._jump
             )
             newest = np.full(len(times), first, self._scale.dtype)
-            newest[slice(None) if valid is None else valid] = [_later(first, n) for n in found]
-        newest = np.maximum(np.maximum.accumulate(newest), _later(first, supplier.newest))
+            newest[slice(None) if valid is None else valid] = [later(first, n) for n in found]
+        newest = np.maximum(np.maximum.accumulate(newest), later(first, supplier.newest))
         if (last := newest[-1].item()) > first:
             self._advance(supplier, last)
         watermarks: Times = np.maximum(newest, first + self._lateness) - self._lateness
         return watermarks
-
-
-def _later(one: Any, other: Any) -> Any:
-    return other if one is None or (other is not None and other > one) else one
 
 
 def _rises(times: Times, after: Time | None) -> bool:

@@ -16,7 +16,7 @@ from activebroker.filters.aligned.evaluator import inputs_of
 from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Timing
 from activebroker.filters.event_time.settings import KEYED_IDLE_TIMEOUT, Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
-from activebroker.filters.keyed import KeyedFilter, lateness_of, scale_of, watermark_of
+from activebroker.filters.keyed import KeyedFilter, lateness_of, scale_of, ttl_of, watermark_of
 from activebroker.filters.runners.keyed_runner import KeyedRunner, keyed_runner
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.output_order import AlignedStream
@@ -39,6 +39,7 @@ class AlignedKeyedRunner(AlignedRunner):
             declared or Watermark(idle_timeout=KEYED_IDLE_TIMEOUT),
             follows=declared is not None,
             flushes=True,
+            has_timers=has_timers(cls),
         )
         self._keyed = keyed_runner(payload, envelope, channel)
         self._keyed.stream_class = AlignedStream
@@ -122,6 +123,11 @@ class KeyedConsumer:
 
     def succeed(self, old: Any, migration: Migration) -> None:
         self._runner.succeed(old._runner if isinstance(old, KeyedConsumer) else old, migration)
+
+
+def has_timers(cls: Any) -> bool:
+    """Whether the watermark runs timers of a keyed filter, or lets its keys expire."""
+    return cls.on_timer is not KeyedFilter.on_timer or ttl_of(cls) is not None
 
 
 def watermarks_of(released: Released, ends: Iterable[bool]) -> list[Time | None]:

@@ -13,7 +13,7 @@ import numpy as np
 
 from activebroker.core import decoding
 from activebroker.core.combinations import Feature, check
-from activebroker.core.errors import PayloadRefused
+from activebroker.core.errors import Cause, PayloadRefused
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
@@ -50,6 +50,7 @@ class Timing:
     watermark: Watermark
     follows: bool = True  # when all suppliers are idle, time advances with the wall clock
     flushes: bool = False  # and the filter gets all events that wait
+    has_timers: bool = False  # or a `ttl`; events that are released early overtake these
     max_jump_above: Any = None  # of the half at the suppliers, if this filter merges their parts
 
     @property
@@ -133,7 +134,7 @@ class AlignedRunner(FilterRunner):
             self._learn(lane.aligner, facts)
             if not all(self._repeat(lane, cut, facts, result) for cut in cuts):
                 continue
-            if lane.aligner.review_clocks() | self._decide(lane, facts):
+            if lane.aligner.review_clocks() | self._decide(lane, facts, result):
                 lane.frozen = facts.saves
             if not lane.frozen and not result.stopped:
                 self._release(lane, facts.closing, result)
@@ -160,7 +161,7 @@ class AlignedRunner(FilterRunner):
     def end_all(self) -> RunResult:
         result = RunResult()
         for name, lane in list(self._lanes.items()):
-            self._decide(lane, Facts())
+            self._decide(lane, Facts(), result)
             self._finish(name, lane, result)
         return result
 
@@ -179,7 +180,7 @@ class AlignedRunner(FilterRunner):
             lane.stream = stream
         aligner.knock(name, stream)
         if isinstance(item, str):
-            aligner.end(name)
+            aligner.end(name, is_forwarded=self.timing.flushes)
             if not self._shared:
                 self._finish(name, lane, result)
                 result.output.append((name, lane.stream))
@@ -195,7 +196,9 @@ class AlignedRunner(FilterRunner):
                 if self._units.is_active and self.timing.scale.kind in ("int", "float"):
                     known = times if valid is None else times[valid]
                     self._units.see(known, self.timing.fields[parent], parent)
-                aligner.add(name, batch, times, valid, self.select(self._envelope, item))
+                wanted = self.select(self._envelope, item)
+                if (overtaken := aligner.add(name, batch, times, valid, wanted)) is not None:
+                    result.note_gap(Cause.SWITCHED, batch.supplier, overtaken.seqs.tolist())
 
     @cached_property
     def _units(self) -> UnitCheck:
@@ -280,9 +283,9 @@ class AlignedRunner(FilterRunner):
         for name, stream in facts.opened.items() if self._shared else ():
             aligner.announce(name, stream)
         for name in facts.reopened if self._shared else ():
-            aligner.wake(name)
+            aligner.merge.wake(name)
 
-    def _decide(self, lane: Lane, facts: Facts) -> bool:
+    def _decide(self, lane: Lane, facts: Facts, result: RunResult) -> bool:
         """Returns whether it has decided anything."""
         aligner, decided = lane.aligner, False
         if lane.stream and not facts.decides:  # without one it has made nothing, anywhere
@@ -296,7 +299,9 @@ class AlignedRunner(FilterRunner):
             aligner.leave(excused)
             decided = True
         if facts.flushes and aligner.first_waiting is not None:
-            aligner.advance(None, flush=True)
+            for batch in aligner.batches() if self.timing.has_timers else ():
+                result.note_gap(Cause.SWITCHED, batch.supplier, batch.seqs.tolist())
+            aligner.release_early()
             return True
         if facts.heard is None or decided:
             return decided
@@ -391,7 +396,7 @@ class AlignedRunner(FilterRunner):
             awaited=aligner.awaited,
             delayed=aligner.delayed if timing.flushes else (),
             ahead=aligner.ahead(timing.watermark.max_waiting),
-            fast_clocks=aligner.fast_clocks,
+            fast_clocks=() if aligner.clocks is None else aligner.clocks.fast,
             undecided=bool(aligner.merge.knocking),
             suppliers=() if facts.decides else tuple(aligner.counting()),
         )

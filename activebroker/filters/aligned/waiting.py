@@ -10,7 +10,7 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator, MutableMapping
 from dataclasses import dataclass, replace
-from itertools import count, groupby
+from itertools import chain, count, groupby
 from typing import Any
 
 import msgspec
@@ -28,7 +28,7 @@ IN_MEMORY = 4 << 20  # bytes; they are a part of each snapshot
 RELEASED = 4 << 20  # bytes at a time
 OVERHEAD = 1 << 10  # bytes that a run counts for besides its rows
 
-LATE, TIMELESS = 1, 2
+LATE, TIMELESS, AHEAD = 1, 2, 3
 Marks = npt.NDArray[np.uint8]
 # In the merged order: a key, a supplier, and the number of a run.
 Place = tuple[Time, str, float]
@@ -41,7 +41,8 @@ class Run:
     """Events of one supplier, sorted by their keys; without a batch, the end of its stream.
 
     The key of an event is its time. That of one that is marked `LATE` or `TIMELESS` is the
-    supplier's watermark when it came.
+    supplier's watermark when it came, and that of one that is `AHEAD` is the key of its
+    stream's end.
     """
 
     supplier: str
@@ -149,9 +150,27 @@ class Waiting:
             sizes = sum(run.events for run in some), sum(run.nbytes for run in some)
             self._put(Shelved((key, supplier, int(number)), *sizes), self.pack(some))
 
-    def runs(self) -> Iterator[Run]:
-        for _, each in self._heap:
-            yield from [each] if isinstance(each, Run) else self.unpack(self._table[each.name])
+    def runs(self, supplier: str | None = None) -> Iterator[Run]:
+        for place, each in self._heap:
+            if supplier in (None, place[1]):
+                yield from [each] if isinstance(each, Run) else self.unpack(self._table[each.name])
+
+    def trim(self, supplier: str, trimmed: Callable[[Run], Run | None]) -> None:
+        """Replace each run of a supplier by the part that `trimmed` leaves of it."""
+        changed: dict[Place, list[Run]] = {}
+        for place, each in (entry for entry in self._heap if entry[0][1] == supplier):
+            runs = [each] if isinstance(each, Run) else self.unpack(self._table[each.name])
+            left = list(filter(None, map(trimmed, runs)))
+            if sum(run.events for run in left) < each.events:
+                changed[place] = left
+                self._count(each, -1)
+                if isinstance(each, Shelved):
+                    del self._table[each.name]
+        if changed:
+            self._heap = [entry for entry in self._heap if entry[0] not in changed]
+            heapq.heapify(self._heap)
+            for run in chain.from_iterable(changed.values()):
+                self.add(run)
 
     def close(self) -> None:
         for _, each in self._heap:
@@ -236,6 +255,21 @@ class Waiting:
         self.suppliers[supplier] += nbytes
         if not self.suppliers[supplier]:
             del self.suppliers[supplier]
+
+
+def in_key_order(runs: list[Run]) -> Iterator[Run]:
+    """Cut the runs of one supplier into parts that follow each other."""
+    heap = sorted((run.place, run) for run in runs)
+    while heap:
+        _, run = heapq.heappop(heap)
+        rows = len(run.keys)
+        if heap:
+            key, _, number = heap[0][0]
+            rows = int(np.searchsorted(run.keys, key, "right" if run.number < number else "left"))
+        yield run.part(0, rows)
+        if rows < len(run.keys):
+            rest = run.part(rows, len(run.keys))
+            heapq.heappush(heap, (rest.place, rest))
 
 
 def _blocks(runs: list[Run]) -> Iterator[list[Run]]:

@@ -169,6 +169,10 @@ class Operator(FIFOFilter[Any]):
         """If a condition alone chooses its events: that condition, and what builds its test."""
         return None
 
+    def __keeps_earlier_where__(self) -> bool:
+        """Whether it can apply the condition of the version before to that version's events."""
+        return False
+
     def _state_owners(self) -> tuple[str, ...]:
         """The names of those parts of its state, in order, that `layout` cannot tell apart."""
         return ()

@@ -41,6 +41,7 @@ from activebroker.filters.partitioned.parcels import (
     packed_places,
 )
 from activebroker.filters.partitioned.part import Part
+from activebroker.filters.partitioned.selection_check import selection_of
 from activebroker.filters.partitioned.splitter import (
     REMEMBERED_KEYS,
     Assigned,
@@ -128,6 +129,10 @@ class RoundCutter:
         self._rounds += 1
         self._watermark = watermark if watermark > self._scale.first else None
         common = Parcel(self._supplier, (self._runner.lane.stream, self._rounds, 0))
+        if released is not None:
+            common = replace(
+                common, selection=selection_of(self._runner._payload, self._runner._envelope)
+            )
         result.forward(as_batch(self._supplier, self._parcels(common, released, result)))
 
     def finish(self, result: RunResult) -> None:
@@ -297,6 +302,13 @@ class KeyedCutter(RoundCutter):
             tuple((place, name) for place, name in sorted(ends.items()) if not suffix_of(name)),
             last,
         )
+        indices, owners = (
+            {name: n for n, name in enumerate(suppliers.streams)},
+            np.empty_like(by_row),
+        )
+        of_runs = [indices.get(run.supplier, len(indices)) for run in runs]
+        owners[by_row] = np.repeat(of_runs, np.array([len(run.keys) for run in runs], np.int64))
+        suppliers = suppliers.with_owners(owners)
         common = replace(common, last=(seq, time), count=count, suppliers=suppliers)
         newest = newest and [newest[place] for place in (*places.tolist(), -1)]
         return self._runner.splitter.split(common, assigned, places, newest)

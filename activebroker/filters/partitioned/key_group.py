@@ -23,6 +23,7 @@ from activebroker.filters.partitioned.parcels import (
     places_of,
 )
 from activebroker.filters.partitioned.part import Items, PartRunner
+from activebroker.filters.partitioned.selection_check import SelectionCheck
 from activebroker.filters.runners.join_runner import JoinRunner
 from activebroker.filters.runners.keyed_runner import KeyedRunner
 from activebroker.filters.runners.output_order import numbered, stream_of
@@ -33,6 +34,8 @@ from activebroker.filters.transforms.transform import BatchTransform
 
 class RowGroup(PartRunner):
     """Runs a stateless filter. A parcel has consecutive events, so its output stays together."""
+
+    selection: SelectionCheck | None = None  # if the filter is aligned
 
     def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
         result, offsets = RunResult(), context.offsets
@@ -49,6 +52,8 @@ class RowGroup(PartRunner):
                 for _, parcel in parcels_in(item):
                     batches = batches_of(parcel, self._payload.types, context.fields)
                     result.given += batches
+                    if self.selection is not None:
+                        self.selection.check(parcel.selection, batches, result)
                     made.append(self._round(parcel, batches, result))
         return self._with(made, result)
 

@@ -28,6 +28,7 @@ from activebroker.filters.partitioned.parcels import (
     Suppliers,
     batches_of,
     group_and_supplier,
+    packed_places,
     parcels_in,
     places_of,
     unpacked,
@@ -165,7 +166,7 @@ class Merger(PartRunner):
         places = unpacked(b"".join(each.places for each in parcels))[order]
         cuts = np.searchsorted(places, [2 * place + AT for place, _ in suppliers.ends])
         if len({each.count for each in parcels if each.count}) > 1:
-            order, cuts[:] = _reconciled(parcels, batches, order), len(order)
+            order, cuts[:] = _order(_renumbered(parcels)), len(order)
         ends = [name + suffix for _, name in suppliers.ends]
         for rows, end in zip(np.split(order, cuts), [*ends, None], strict=True):
             for batch in (
@@ -214,30 +215,33 @@ def _order(parcels: list[Parcel]) -> Ints:
     return np.array(sorted(order.tolist(), key=ranks.__getitem__))
 
 
-def _reconciled(parcels: list[Parcel], batches: list[Batch], order: Ints) -> Ints:
-    """The order of a round that some groups got again without a lost supplier's events.
-
-    Their places cannot be compared. So each group keeps its own order, and a result waits while
-    another group's next result of the same supplier has a lower sequence number.
-    """
-    groups = [n for n, each in enumerate(parcels) for _ in places_of(each)]
-    headers = [(batch.supplier, seq) for batch in batches for seq in batch.seqs.tolist()]
-    queues = [deque[int]() for _ in parcels]
-    seqs = {batch.supplier: [deque[int]() for _ in parcels] for batch in batches}
-    for row in order.tolist():
-        queues[groups[row]].append(row)
-        seqs[headers[row][0]][groups[row]].append(headers[row][1])
-
-    def overtakes(row: int) -> bool:
-        supplier, seq = headers[row]
-        return any(each[0] < seq for each in seqs[supplier] if each)
-
-    rows = []
-    for _ in order:
-        rows.append(row := min((queue[0] for queue in queues if queue), key=overtakes))
-        queues[groups[row]].popleft()
-        seqs[headers[row][0]][groups[row]].popleft()
-    return np.array(rows, np.int64)
+def _renumbered(parcels: list[Parcel]) -> list[Parcel]:
+    """The parcels of a round that some groups got again without a lost supplier's events, with the
+    places of the round's fullest version. A supplier's n-th event is the same in all versions,
+    unless that supplier is the lost one."""
+    fullest, found = max(parcels, key=lambda parcel: parcel.count), []
+    targets = (fullest.suppliers or Suppliers()).places(fullest.count)
+    for parcel in parcels:
+        if parcel.count == fullest.count or parcel.suppliers is None:
+            found.append(parcel)
+            continue
+        guess, bound = (
+            np.zeros(parcel.count + 1, np.int64),
+            np.full(parcel.count + 1, fullest.count),
+        )
+        guess[-1] = fullest.count  # the place of the watermark after the round
+        for name, own in parcel.suppliers.places(parcel.count).items():
+            target = targets.get(name, own[:0])
+            guess[own[: len(target)]] = target[: len(own)]
+            if len(own) == len(target):
+                bound[own] = target
+        rows = np.maximum.accumulate(np.minimum(guess, np.minimum.accumulate(bound[::-1])[::-1]))
+        # Where rows coincide, the group's own order has to stay.
+        places, turns = places_of(parcel), np.argsort(unpacked(parcel.turns))
+        places[turns] = np.maximum.accumulate((2 * rows[places // 2] + places % 2)[turns])
+        ties = parcel.ties if (np.diff(rows) > 0).all() else ()
+        found.append(msgspec.structs.replace(parcel, places=packed_places(places), ties=ties))
+    return found
 
 
 def _ranks_of(parcel: Parcel) -> Ints:

@@ -67,6 +67,24 @@ class Suppliers(msgspec.Struct, frozen=True, omit_defaults=True):
     ends: tuple[tuple[int, str], ...] = ()  # the places at which streams end
     last: str | None = None  # the supplier of the round's last event, if it has any
     suffix: str = ""  # of these streams, if a channel above has replayed their events
+    # Of an aligned filter's round with several suppliers: of each place, an index into `streams`.
+    owners: bytes = b""
+
+    def with_owners(self, owners: Ints) -> Suppliers:
+        data = owners.astype(self._index_type).tobytes()
+        return msgspec.structs.replace(self, owners=zlib.compress(data, 1) if owners.any() else b"")
+
+    def places(self, count: int) -> dict[str, Ints]:
+        """The places of each supplier in a round of `count` events."""
+        owners = np.zeros(count, self._index_type)
+        if self.owners:
+            data = zlib.decompressobj().decompress(self.owners, owners.nbytes + 1)
+            owners = np.frombuffer(data, owners.dtype)
+        return {name: np.flatnonzero(owners == index) for index, name in enumerate(self.streams)}
+
+    @property
+    def _index_type(self) -> str:
+        return "u1" if len(self.streams) < 256 else "<u4"
 
 
 class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -80,6 +98,7 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     newest: bytes = b""  # the round's newest event time at each of these events, and at its end
     ticks: bytes = b""  # if the filter has timers or `on_expire`
     padding: bytes = b""
+    selection: int = 0  # by which an aligned partitioner has chosen them: see `selection_of`
     # To the merger:
     ties: tuple[Tie, ...] = ()  # of each event, its order among those with the same place
     ranks: bytes = b""  # instead of `ties` that are all pairs of integers

@@ -94,6 +94,8 @@ class RunResult:
     written: dict[str, tuple[int, int]] | None = field(default=None, kw_only=True)
     differs: bool = field(default=False, kw_only=True)  # a sink gets a log's output anew, changed
     state_lost: bool = field(default=False, kw_only=True)  # before the run, with a worker
+    # By cause and supplier: the first and last event whose results may be missing or wrong.
+    gaps: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict, kw_only=True)
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
     update: Update | None = None  # of shared objects
@@ -112,10 +114,17 @@ class RunResult:
         for batch in batches:
             self.output.append((batch, stream))
 
+    def note_gap(self, cause: str, supplier: str, seqs: Iterable[int]) -> None:
+        """Add events to the `gaps`."""
+        if seqs := [*seqs, *self.gaps.get(key := (str(cause), supplier), ())]:
+            self.gaps[key] = max(0, min(seqs)), max(0, *seqs)
+
     def extend(self, later: RunResult) -> None:
         """Add the result of the next run."""
         self.output += later.output
         self.failures += later.failures
+        for key, span in later.gaps.items():
+            self.note_gap(*key, span)
         self.late += later.late
         self.late_samples += later.late_samples
         self.stopped, self.keys = later.stopped, later.keys

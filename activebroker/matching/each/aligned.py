@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import pairwise
 from operator import itemgetter
 from typing import Any
@@ -13,7 +14,11 @@ from activebroker.core.streams import suffix_of
 from activebroker.events import Batch, Event
 from activebroker.filters import Envelope, Payload, RunResult
 from activebroker.filters.aligned.aligner import Released
-from activebroker.filters.aligned.keyed_consumer import AlignedKeyedRunner, KeyedConsumer
+from activebroker.filters.aligned.keyed_consumer import (
+    AlignedKeyedRunner,
+    KeyedConsumer,
+    has_timers,
+)
 from activebroker.filters.aligned.runner import AlignedRunner, Consumer
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.runners.migration import Migration
@@ -32,7 +37,10 @@ class AlignedEachRunner(AlignedRunner):
         super().__init__(payload, envelope, channel)
         self._each = EachRunner(payload, channel, merged=True)
         first = next(iter(self._each.keyed.values()))  # all have the same timing
-        self.timing = AlignedKeyedRunner(first._payload, envelope, channel).timing
+        self.timing = replace(
+            AlignedKeyedRunner(first._payload, envelope, channel).timing,
+            has_timers=any(has_timers(rule._payload.cls) for rule in self._each.keyed.values()),
+        )
 
     def consumer(self, lane: str) -> Consumer:
         return EachConsumer(self._each, self.timing.scale)

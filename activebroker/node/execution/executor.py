@@ -39,8 +39,10 @@ from activebroker.filters.aligned.keyed_consumer import AlignedKeyedRunner
 from activebroker.filters.aligned.operator_runner import OperatorRunner
 from activebroker.filters.aligned.runner import AlignedRunner
 from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.partitioned.key_group import RowGroup
 from activebroker.filters.partitioned.partitioner import Partitioner
 from activebroker.filters.partitioned.runners import part_runner
+from activebroker.filters.partitioned.selection_check import SelectionCheck
 from activebroker.filters.runners.failed_events import failed_rows
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunContext
@@ -170,6 +172,9 @@ class Executor:
             if isinstance(self._runner, AlignedRunner):
                 self._runner.table = self._store.blocks
                 self._runner.select = partial(_wanted, SetIndex())
+            elif isinstance(self._runner, RowGroup) and envelope.alignment is not None:
+                select = partial(_wanted, SetIndex())
+                self._runner.selection = SelectionCheck(payload, envelope, select)
             elif isinstance(self._runner, Partitioner):
                 self._runner.table = self._store.blocks
             if isinstance(self._runner, FilterRunner) and self.spec.successor is None:
@@ -252,8 +257,8 @@ class Executor:
                 failed = self._prepare(runner, work)
                 prepared, self._next = self._next, None
                 return self._become(*prepared) if prepared else [StageChanged(stage, {}, failed)]
-            _note_unwanted(runner, self.spec.envelope, work)
             runner.reconfigure(payload, envelope)
+            _note_unwanted(runner, self.spec.envelope, work)
         except BaseException as error:  # noqa: BLE001 - a payload can raise anything
             return [StageChanged(stage, {}, error_line(error))]
         self._payload, self.spec = payload, replace(self.spec, envelope=envelope)
@@ -479,6 +484,8 @@ class Executor:
 def _note_unwanted(runner: Runner, before: Envelope | None, work: ChangeFilter) -> None:
     if isinstance(runner, AlignedRunner) and before is not None:
         runner.note_unwanted(work.branches or {"": (before, work.envelope)})
+    elif isinstance(runner, RowGroup) and runner.selection is not None:
+        runner.selection.change(work.envelope, work.branches)
 
 
 def _number(envelope: Envelope | None) -> int:

@@ -111,3 +111,21 @@ def test_rules_in_time_order_say_how_they_can_change(fabric):
         matches.upgrade(plain)
     with pytest.raises(InvalidFilter, match="give the changed rules to upgrade"):
         matches.reconfigure(lateness=50)
+
+
+class Expiring(Above):
+    ttl = 1
+
+
+@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.parametrize(("filter", "span"), [(Above, (3, 3)), (Expiring, (0, 1))])
+def test_other_consumers_are_told_what_a_switch_puts_out_of_order(fabric, filter, span):
+    readings = fabric.channel("readings", Reading)
+    high = readings.derive(filter, at="atlanta", name="high")
+    with high.subscribe(timeout=30) as events, readings.supplier() as supplier:
+        supplier.publish_batch([Reading("oslo", time, 2) for time in (1, 5)])
+        supplier.flush()
+        events.switch(readings)
+        supplier.publish_batch([Reading("oslo", time, 2) for time in (5, 4, 6)])
+        spans = lambda: {(e.cause, e.first, e.last) for e in high.gaps() if not e.consumer}  # noqa: E731
+        until(lambda: spans() == {("switched", *span), ("switched", 3, 3)}, "the gaps")

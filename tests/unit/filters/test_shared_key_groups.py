@@ -334,3 +334,27 @@ def test_events_that_a_channel_above_replays_stay_in_their_stream():
     many, suffix = Partitioned("Counts", random.Random(0)), replay_suffix("above")
     many.run([encode(EventType.of(Click), [Click(1, 1)], "a", 0, 0), "a"], None, suffix)
     assert [row[:2] for row in flat(many.end())[:2]] == [("a" + suffix, 0), ("a" + suffix, "ends")]
+
+
+class Disordered(ab.KeyedFilter):
+    key, time, shared, lateness = "user", "at", True, 100
+
+    def enqueue(self, event):
+        super().enqueue(event)
+
+
+@pytest.mark.parametrize("kept", [0, 4])
+def test_a_round_that_is_repeated_without_lost_events_keeps_the_order_of_the_others(
+    kept, monkeypatch
+):
+    monkeypatch.setitem(CASES, "Disordered", (Disordered, CLICKS))
+    for rng in map(random.Random, range(6)):
+        clicks = {e: [Click(rng.randrange(9), rng.randrange(30)) for _ in range(12)] for e in "abc"}
+        first, second = (Partitioned("Disordered", rng) for _ in range(2))
+        for place, own in (first, clicks), (second, clicks | {"b": clicks["b"][:kept]}):
+            items = [encode(type_of(Click), some, name, 0, 0) for name, some in own.items() if some]
+            place._queue(place.first.run(items, Facts(closing=True)))
+        first.queues[1] = second.queues[1]
+        got = [row[:2] for row in flat(first.end()) if row[0] != "b"]
+        due = sorted((e.at, name, seq) for name in "ac" for seq, e in enumerate(clicks[name]))
+        assert got == [each[1:] for each in due]

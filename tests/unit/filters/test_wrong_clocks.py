@@ -125,3 +125,35 @@ def test_key_groups_and_partial_windows_count_a_later_supplier(partial, at):
                     device.flush(acknowledged=True)
             hits.close()
             assert {e.content.page: e.content.n for e in results} == {0: 3, 1: 3, 2: 3}
+
+
+class Guarded(ab.KeyedFilter):
+    key, time, shared, lateness = "page", "at", True, 10
+    watermark = ab.Watermark(max_jump=HOUR)
+
+    def enqueue(self, event):
+        super().enqueue(event)
+
+
+@pytest.mark.parametrize("size", [1, 2, 9])
+@pytest.mark.parametrize(
+    "times", [(5, 3), (0, 1, YEARS, 2), (0, 1, YEARS + 2, YEARS, YEARS + 1), (0, YEARS, 1, YEARS)]
+)
+@pytest.mark.parametrize("start", [0, -2 * YEARS])
+def test_the_end_of_a_stream_follows_the_events_that_were_set_aside(
+    start, times, size, monkeypatch
+):
+    if size == 2:
+        monkeypatch.setattr("activebroker.filters.aligned.waiting.IN_MEMORY", 0)
+    driven, times = Clocked(Guarded, ["good", "bad"]), [start + each for each in times]
+    driven.send("good", start, start)
+    for first in range(0, len(times), size):
+        driven.send("bad", *times[first : first + size])
+    driven.run("bad")
+    assert not driven.move()
+    driven.send("good", start + 4, start + 20)
+    assert driven.ends or start  # a wrong clock does not delay it
+    driven.end()
+    before = driven.events[: dict(driven.ends)["bad"]]
+    assert [e.content.at - NOW for e in before if e.supplier == "bad"] == sorted(times)
+    assert len(driven.events) == len(times) + 4 and not driven.late

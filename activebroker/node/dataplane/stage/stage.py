@@ -297,6 +297,8 @@ class Stage(Assembly):
         for repeated in (False, True) if result.differs else ():
             cause = Cause.REPLAY_DIFFERS.value
             self.gaps.append(GapRecord(self.spec.channel, cause, repeated=repeated))
+        for key, span in result.gaps.items():
+            self.gaps.append(GapRecord(self.spec.channel, *key, *span))
         checkpointer.covered(piece.upto, piece.nbytes)
         self._piece = Piece()
         if state is StageState.IDLING:
