@@ -66,6 +66,7 @@ class Partition:
         self._now, self._changed = now, changed
         self._offer: Offer | None = None
         self._reached = 0  # the sequence number after the last part of an offer
+        self._begun: tuple[Future[bool], int] | None = None  # that offer, and the version then
         self._version = -1
         self._settles_at: float | None = None
         self._subscribers = Subscribers()  # the outlet's; the reader takes only their `grants`
@@ -135,6 +136,9 @@ class Partition:
         demand = self.demand
         fits = bool(demand) and covers(offer.demand, demand)
         fits = fits and all(self.keys_for(demand).get(t) is keys for t, keys in offer.keys.items())
+        if self._begun and self._begun[0] is offer.taken and self._begun[1] != self._version:
+            # A new subscriber's watermark must not begin within a block that was thinned.
+            fits = fits and not any(each.tracked or each.paced for each in offer.demand)
         batch = _from(offer.batch, self._reached)
         while fits and outlet.ready and batch:
             if (rows := rows_in(batch, outlet.room)) == len(batch):
@@ -144,6 +148,7 @@ class Partition:
             if offer.taken.cancelled():
                 self._reached = before
                 break
+            self._begun = offer.taken, self._version
             yield RecordsRead(outlet.id, batch.slice(0, rows), self._reached)
             batch = batch.slice(rows, len(batch) - rows)
         if fits and not outlet.ready:

@@ -6,8 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from activebroker.events import EventType, encode
+from activebroker.filters.event_time.progress import Tracking
 from activebroker.io.driver.partition import Partition
 from activebroker.matching import Chunk
+from activebroker.matching.interest import Interest, Tracked
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.protocol.sources import Cursor
 from activebroker.protocol.specs import FlowSpec
@@ -89,3 +91,18 @@ def test_an_offer_that_is_taken_in_parts_is_not_published_again(stream):
     taken = partition.offer(readings(100), 100, partition.demand)
     take()
     assert taken.result(0) and published == list(range(100))
+
+
+def test_a_thinned_offer_is_parsed_again_for_a_watermark_that_begins_within_it():
+    outlet = Outlet(1, "c", "s", lambda flow, item: None)
+    interest = Interest(tracked=Tracked(Interest(), Tracking("n")))
+    outlet.open(FlowSpec(2, 1, "here", 9, "there", subscriber="y", interest=interest))
+    partition = Partition("c", "s", Cursor(stream=7), lambda: 0.0, lambda: None)
+    partition.see(outlet)
+    outlet.flows[2].credit, outlet.room = 20 * ROW, 10 * ROW
+    taken = partition.offer(readings(100), 100, partition.demand)
+    for read in partition.inputs(outlet):
+        outlet.emit(Chunk(read.batch, upto=(7, read.seq)))
+    assert not list(partition.inputs(outlet)) and not taken.done()
+    outlet.open(FlowSpec(3, 1, "here", 8, "there", subscriber="z", interest=interest))
+    assert not list(partition.inputs(outlet)) and taken.result(0) is False
