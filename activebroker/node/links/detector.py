@@ -48,7 +48,7 @@ class FailureDetector:
     def member_at(self) -> float:
         """When this process was last known to be a member: see `Bookmark`."""
         link = self._peers.links.get(self._context.directory)
-        return -math.inf if self._expelled else link.heard_at if link else self._context.now
+        return -math.inf if self._expelled else link.received_at if link else self._context.now
 
     def knock(self) -> None:
         """At the directory's node, look for the brokers that should have been heard by now. Only

@@ -92,6 +92,7 @@ class Link:
     _waits_since: float = 0.0  # for the frames that we have asked for
     _sent_at: float = 0.0
     heard_at: float = 0.0
+    received_at: float = 0.0  # of the last frame; a replicated node shifts `heard_at` both ways
     hung_up: bool = False  # the connection has ended, and nothing has come since
     accused_at: float = -math.inf  # when the directory was told that nothing is heard
     # The frames that brokers bring the peer, with their sizes; see `multicast/carrier.py`.
@@ -99,7 +100,7 @@ class Link:
     missed_since: float = math.inf  # the peer asks for the first of these
 
     def __post_init__(self) -> None:
-        self.heard_at = self._sent_at = self.now
+        self.heard_at = self.received_at = self._sent_at = self.now
 
     def send(self, body: Body, buffers: Buffers = ()) -> None:
         """Put a message in sequence. Small ones wait for others, until `seal`."""
@@ -171,6 +172,7 @@ class Link:
     def receive(self, frame: Frame, buffers: Buffers, now: float) -> list[tuple[Body, Buffers]]:
         """Take a frame of the peer's current incarnation; return the messages next in order."""
         self.heard(now)
+        self.received_at = now
         while self._unacked and self._unacked[0][0] <= frame.ack:
             number = self._unacked.popleft()[0]
             if self.pacer is not None:
