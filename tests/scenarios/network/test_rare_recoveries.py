@@ -11,10 +11,11 @@ from activebroker.core.timeouts import STOPPED_FILTER_TIMEOUT
 from activebroker.node.inputs import SupplierDrained
 from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.numbered import begin_of
-from activebroker.protocol.requests import CloseSupplier, OpenSupplier
+from activebroker.protocol.requests import CloseSupplier, Derive, OpenSupplier
+from activebroker.protocol.specs import LogSpec
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filter_versions import High, Narrow
-from activebroker.simulation.model.filters import All, Count, Twice
+from activebroker.simulation.model.filters import All, Count, Twice, envelope_of
 
 CLIENTS = "east", "west", "north"
 
@@ -87,6 +88,29 @@ def test_a_consumer_that_was_ahead_of_an_upgrade_is_told_when_it_returns(below, 
     scene.resume()
     scene.net.run_for(1)
     assert told(sink) == [("filter_changed", "A", 3, None)] * is_ahead
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("is_back", [False, True])
+def test_a_new_epoch_passes_a_recovered_log_or_its_gap_has_no_end(is_back):
+    scene = Scene(rejoining=True)
+    channel = scene.derive(Twice, "atlanta", scene.derive(All, "supplier"))
+    spec = LogSpec("log", 0)
+    scene.ask("hub", Derive(channel, "log", envelope_of(All), "atlanta", "hub", None, spec))
+    sink = scene.subscribe("west", "log")
+    (source := scene.supplier("east", "A")).publish(0)
+    scene.net.run_for(5)
+    source.publish(0, 0)
+    scene.net.run_until(lambda: len(sink.traces) == 6)
+    scene.net.kill("atlanta")
+    rejoin = cut_off(scene)
+    if is_back:
+        scene.net.run_for(FOUND_LOST)
+        scene.net.start_at_once("atlanta")
+    rejoin(source).publish(0)
+    scene.net.run_for(3)
+    assert numbers(sink)[6:] == [3, 3] * is_back
+    assert any(each.last is None for each in sink.intake.gaps) != is_back
 
 
 class Greeting(Twice):
