@@ -287,7 +287,10 @@ class Stage(Assembly):
         self.inbox.pay_all()
         if piece.nbytes and result.uptake is None:
             self._pace.measure(piece.events, piece.nbytes, sum(map(size_of, made)), seconds)
-        for name, at in self.operator.begins(piece).items():
+        for name, (stream, count) in self.operator.begins(piece).items():
+            # The outlet has yet to count the output that is gathered for a commit.
+            unsent = (each.batch for each in self.output.unsent if isinstance(each, Chunk))
+            at = stream, count - sum(len(each) for each in unsent if each.supplier == name)
             self.outlet.offsets[name] = max(at, self.outlet.offsets.get(name, NOWHERE))
         self.output.note_cuts(made, result.cuts)
         if self.epochs and not self.output.commits:  # subscribers are never ahead of a commit
