@@ -13,7 +13,7 @@ from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
-from activebroker.simulation.checks.gaps import is_told
+from activebroker.simulation.checks.gaps import is_told, reported
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import NO_EVENT, Chain
 from activebroker.simulation.jobs.filters import (
@@ -58,6 +58,10 @@ class Checker:
         self._publishers, self._losses, self._is_over = publishers, losses, is_over
         self.lossy = [each for each in publishers.all if losses.is_lossy(each)]
         self._marks: Marks = {}
+        intakes = (each for host in world.hosts.values() for each in host.intakes.values())
+        told = [gap for each in intakes for gap in each.gaps]
+        told += reported(world, chain.name_at(chain.switched))
+        self._is_told_of_switch = any(e.cause == Cause.SWITCHED and not e.consumer for e in told)
         self._listed: set[str] = set()  # forwarded by the link that selects by a table's keys
         self._expected = [Expected(self._published(LEFT))]  # by depth
         for depth, link in enumerate(chain.links):
@@ -112,14 +116,12 @@ class Checker:
         """Whether an aligned keyed filter may have got its waiting events early: when all its
         suppliers were idle, or before the marks of a switch."""
         idles = any(each.idles and each.kind not in OPERATORS for each in self._chain.links[:depth])
-        return idles or self._job.has("aligned", upto=min(depth, self._chain.switched))
+        is_switched = self._job.has("aligned", upto=min(depth, self._chain.switched))
+        return idles or (is_switched and self._is_told_of_switch)
 
     def _is_ordered(self, depth: int) -> bool:
         """Whether each supplier's events have one order. Otherwise only those of a key have."""
-        above, deaths = self._chain.links[:depth], self._world.deaths
-        may_lack_input = any(deaths.keys() - {own.host} for own in self.lossy)
-        if may_lack_input and any(e.groups and e.kind in ALIGNED for e in above):
-            return False  # a round that is repeated without some events numbers the others anew
+        above = self._chain.links[:depth]
         return all(e.ordered and e.kind not in OPERATORS for e in above)
 
     def _has_known_times(self, depth: int) -> bool:
@@ -416,8 +418,6 @@ class Checker:
             yield f"history: {len(expected.rows)} updates add up to {self._chain.total}"
         marks = self._marks.get(kind, {})
         rows = [row for row in expected.rows if row.trace in marks and row.group != POISONED]
-        if self._job.has(*ALIGNED, upto=depth):  # that may hold a wrong time past its stream's end
-            rows = [row for row in rows if row.n < WRONG_TIME]
         lanes = grouped(rows, lambda row: (self._stretch(row), row.supplier, row.stream, row.group))
         for (breaks, *_), lane in lanes.items():
             if breaks is None or self._was_flushed(depth + 1):
