@@ -47,6 +47,7 @@ class Reading:
 @dataclass(frozen=True)
 class Counted:
     count: int
+    total: int = 0
 
 
 class Hundreds(ab.KeyedFilter):
@@ -65,11 +66,43 @@ class Hundreds(ab.KeyedFilter):
         self.forward(Counted(self.count % 100))
 
 
+class Totals(ab.KeyedFilter):
+    """A shared filter with a result for each event, all of which have to be committed."""
+
+    key: Any = "sensor"
+    shared = True
+    output = Counted
+
+    def __init__(self) -> None:
+        self.total = 0
+
+    def enqueue(self, event: ab.Event) -> None:
+        self.total += event.content.value
+        self.forward(Counted(1, self.total))
+
+
+class Large(Hundreds):
+    """A shared filter with 1 MB of state for each key."""
+
+    shared = True
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.history = b""
+
+    def enqueue(self, event: ab.Event) -> None:
+        if not self.history:
+            self.history = np.random.default_rng(event.content.sensor).bytes(1_000_000)
+        super().enqueue(event)
+
+
 FILTERS: dict[str, Any] = {
     "window": Aggregate(
         Tumbling(WINDOW), key="sensor", time="at", count=Count(), sum=Sum("value"), max=Max("peak")
     ),
     "keyed": Hundreds,
+    "totals": Totals,
+    "large": Large,
 }
 
 
@@ -149,7 +182,7 @@ def measure(fabric: ab.Fabric, kind: str, at: Any, given: argparse.Namespace) ->
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--filters", nargs="+", choices=FILTERS, default=list(FILTERS))
+    parser.add_argument("--filters", nargs="+", choices=FILTERS, default=["window", "keyed"])
     parser.add_argument("--brokers", type=int, default=2)
     parser.add_argument("--groups", type=int, help="key groups, if not the default")
     parser.add_argument("--events", type=int, default=2_000_000)
