@@ -18,7 +18,7 @@ class Lookups:
     def __init__(self, plane: Plane) -> None:
         self._plane = plane
         self._last = 0
-        self.waiting: dict[int, Done] = {}
+        self.waiting: dict[int, tuple[Since, Done]] = {}
 
     def locate(self, order: LocateInLog, done: Done) -> None:
         if not isinstance(stage := self._plane.stages.get(order.stage), LogStage):
@@ -28,14 +28,16 @@ class Lookups:
             done(None, LogUnavailable(stage.problem))
             return
         self._last -= 1
-        self.waiting[self._last] = done
+        self.waiting[self._last] = order.since, done
         self._plane.context.effects.append(
             ReadLog(order.stage, self._last, None, 0, 0, order.since)
         )
 
     def answered(self, answer: LogRead) -> None:
-        done = self.waiting.pop(answer.flow)
+        asked, done = self.waiting.pop(answer.flow)
         if answer.error is not None:
             done(None, revive(answer.error))
+        elif answer.expired:  # the filter's first read looks it up again, and reports the gap
+            done(asked, None)
         else:
             done(Since(answer.position, had=answer.before or {}), None)

@@ -230,7 +230,7 @@ class Inlets:
     def _report_expired(self, inlet: Inlet, log_name: str) -> None:
         cause = Cause.RETENTION.value
         if (stage := self._plane.stages.get(inlet.id)) is None:
-            self.bookmarks.report(inlet, GapRecord(log_name, cause, consumer=self._context.name))
+            self.bookmarks.report(inlet, GapRecord(log_name, cause, consumer=self._context.here))
         else:
             stage.gaps.append(GapRecord(stage.spec.channel, cause))
 
