@@ -62,6 +62,7 @@ class Checker:
         told = [gap for each in intakes for gap in each.gaps]
         told += reported(world, chain.name_at(chain.switched))
         self._is_told_of_switch = any(e.cause == Cause.SWITCHED and not e.consumer for e in told)
+        self._is_told_of_switch |= bool(world.era)  # the report may have ended with its fabric
         self._listed: set[str] = set()  # forwarded by the link that selects by a table's keys
         self._expected = [Expected(self._published(LEFT))]  # by depth
         for depth, link in enumerate(chain.links):
@@ -314,7 +315,7 @@ class Checker:
                 has_restarted = bool(own.spooled and consumer.gaps) and self._losses.was_away(own)
                 may = has_restarted or self._losses.allowance.gaps(consumer, own.name) > 0
             elif gap.cause == Cause.SWITCHED:
-                may = not gap.repeated and self._losses.was_away(own)
+                may = bool(gap.consumer) and not gap.repeated and self._losses.was_away(own)
             else:
                 may = gap.cause == Cause.SUPPLIER_AWAY and own.host in self._world.deaths
             is_named = gap.supplier in ("", row.supplier, own.name) and not origin.is_last
