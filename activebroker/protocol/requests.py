@@ -101,7 +101,7 @@ class OpenSupplier(Request, frozen=True):
     spool: SpoolId = ""
     backlog: Count = 0  # see `ReportSpool`
     dropped: Count = 0
-    unsent: Count | None = None  # who has more than this shows that the spool was restored
+    unsent: Count | None = None  # neither it nor a copy has sent the events from there on
     offer: str = ""  # see `matching/offers.py`
     # With `again`, the node adds its next sequence number, and the seconds since its last event.
     paused: tuple[Count, float] | None = None

@@ -39,6 +39,7 @@ class Savepoint(msgspec.Struct, frozen=True):
     envelope: Envelope
     checkpoint: Checkpoint
     replayed: tuple[int, ...] = ()  # the dead letters that have succeeded in its last replay
+    unsaved: bool = False  # it lacks a state that could not be pickled
 
 
 class StageSpec(msgspec.Struct, frozen=True):

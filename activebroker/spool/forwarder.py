@@ -16,7 +16,6 @@ from typing import Any, Protocol
 from activebroker.core.errors import (
     ActiveBrokerError,
     Closed,
-    InvalidSubscription,
     LogUnavailable,
     UnknownChannel,
     Unreachable,
@@ -33,11 +32,11 @@ from activebroker.node.dataplane.throttle import LEAST_BATCH
 from activebroker.node.inputs import Input
 from activebroker.protocol.devices import ReportSpool
 from activebroker.protocol.messages import CallBody
-from activebroker.protocol.requests import CloseSupplier, FindLog, OpenChannel, OpenSupplier
+from activebroker.protocol.requests import CloseSupplier, OpenChannel, OpenSupplier
 from activebroker.protocol.sources import Cursor
 from activebroker.protocol.specs import CAUSAL
 from activebroker.spool.history import History
-from activebroker.spool.lane import Boundary, Lane
+from activebroker.spool.lane import Lane
 
 log = logging.getLogger(__name__)
 IDLE = float("inf")  # seconds: until it is woken
@@ -151,7 +150,7 @@ class Forwarder:
                 lane.note(closed=True, logged=False)
                 if not lane.creates:
                     raise
-        yield from self._detect_restore()
+        lane.fence()
         record = lane.record
         sequencer = pack_sequencer(lane.type, key=host.key) if record.order == CAUSAL else None
         how = record.type, record.routing, record.order, sequencer
@@ -169,7 +168,7 @@ class Forwarder:
                 spool=record.spool,
                 backlog=lane.backlog,
                 dropped=record.dropped,
-                unsent=self._unsent,
+                unsent=max(lane.offered, lane.loaded),
                 offer=record.offer,
             )
         )
@@ -179,24 +178,6 @@ class Forwarder:
         lane.store(stream=feed.stream, first_stream=record.first_stream or feed.stream, unsent=None)
         self.feed = feed
         return feed
-
-    @property
-    def _unsent(self) -> int | None:
-        """Where the events of its stream begin that no subscriber can have."""
-        record = self.lane.record
-        if record.unsent is None or any(each.seq <= record.unsent for each in record.boundaries):
-            return None
-        return record.unsent
-
-    def _detect_restore(self) -> Steps[None]:
-        """A disk image looks like its original, whose later events have used the next numbers."""
-        record = self.lane.record
-        if (unsent := self._unsent) is not None and record.logged and record.stream is not None:
-            with suppress(UnknownChannel, Closed, InvalidSubscription, LogUnavailable):
-                stream, seq = (yield from self._ask(FindLog(*self._names))).offset
-                if stream == record.stream and seq > unsent:
-                    later = self.lane.record.boundaries
-                    self.lane.note(boundaries=(Boundary(unsent, ends=False), *later))
 
     def _await_subscribers(self, feed: Feed) -> Steps[None]:
         """A fabric that has just begun would acknowledge the backlog because it has nobody yet."""
@@ -223,7 +204,7 @@ class Forwarder:
         lane, host = self.lane, self._host
         synced: Future[Any] | None = None
         offered = syncing = self.sent
-        due = 0.0
+        due, repeats = 0.0, min(lane.offered, self._limit())
         while True:
             is_closed, self.sent = isinstance(feed.error, Closed), feed.backlog.start
             if synced is not None and synced.done():
@@ -241,9 +222,12 @@ class Forwarder:
             if feed.history.read(self.sent):
                 feed.filled()
             if not feed.queue and offered < limit:
+                if offered < min(record.cursor, repeats):
+                    return  # a recovered filter may lack these events: the next opening reports it
                 first = max(offered, record.cursor)
                 batches = lane.read(first, limit) if first < limit else []  # the rest was dropped
                 offered = batches[-1].last_seq + 1 if batches else limit
+                lane.offered = max(lane.offered, offered)
                 feed.queue += [(each, each.last_seq + 1) for each in batches] or [(None, limit)]
                 feed.filled()
             wait, is_last = self._report(), bool(record.boundaries) or not lane.is_open

@@ -65,6 +65,7 @@ class Lane:
         self.log = storage.log(self.name, type)
         self.log.open()
         self.next = self.log.next  # all events before it are on disk
+        self.loaded = self.next  # an image of the disk may have had the events before it
         self.is_open = False  # the program has a supplier for it
         self.creates = False  # its channel, even if that was closed
         self.is_urgent = False  # somebody waits for its acknowledgement
@@ -77,6 +78,7 @@ class Lane:
         self._count_dropped()
         if record.unsent is None:
             self.note(unsent=self.next)
+        self.offered = self.record.unsent or 0  # events before it may have been sent
 
     @property
     def backlog(self) -> int:
@@ -100,6 +102,13 @@ class Lane:
         """End the stream after what was appended."""
         if (end := Boundary(self.next, True)) not in self.record.boundaries:
             self.store(boundaries=(*self.record.boundaries, end))
+
+    def fence(self) -> None:
+        """After a restart, begin a new stream with the first event that was never sent. A restored
+        disk image looks like its original, whose later events have used the next numbers."""
+        unsent, later = self.record.unsent, self.record.boundaries
+        if None not in (unsent, self.record.stream) and all(e.seq > self.offered for e in later):
+            self.note(boundaries=(Boundary(self.offered, ends=False), *later))
 
     def retype(self, type: EventType) -> None:
         """Raises ChannelTypeConflict unless the type is a version of the log's."""

@@ -242,14 +242,20 @@ def _missed(channel: Channel, position: Position, begins: Offsets) -> Ranges:
         )
         if stream and is_missed and not (at[0] == stream and is_known):
             upto[name] = max(at if at[1] else NOWHERE, (stream, END))
-    return _beyond(bookmark.offsets, upto)
+    return _beyond(channel, bookmark.offsets, upto)
 
 
 def _is_open(channel: Channel, supplier: str) -> bool:
     return channel.root.outlet(supplier) is not None
 
 
-def _beyond(had: Offsets, upto: Offsets) -> Ranges:
+def _beyond(channel: Channel, had: Offsets, upto: Offsets) -> Ranges:
+    had = dict(had)
+    for name in upto if channel.sequenced else ():
+        if (own := channel.root.outlet(name)) is not None and own.follows is not None:
+            begins = own.stream, own.follows[1]
+            if own.follows <= had.get(name, NOWHERE) < begins:
+                had[name] = begins
     spans = {name: (had.get(name, NOWHERE), at) for name, at in upto.items() if at[1]}
     return {name: (after, at) for name, (after, at) in spans.items() if after < at}
 
@@ -301,7 +307,7 @@ def _divide(log: Log, info: LogInfo, bookmark: Bookmark, missed: Ranges) -> tupl
 def _skipped(context: Context, channel: Channel, inlet: Inlet, upto: Offsets) -> None:
     """A subscription that has begun does not get the events before these offsets."""
     position = inlet.position
-    if position is not None and (missed := _beyond(position.bookmark.offsets, upto)):
+    if position is not None and (missed := _beyond(channel, position.bookmark.offsets, upto)):
         if position.bookmark.heard:
             _report(context, channel, inlet, missed)
         offsets = later(position.bookmark.offsets, upto)

@@ -13,10 +13,9 @@ from activebroker.core.encoding import encoded
 from activebroker.core.errors import Cause, InvalidOption, NameTaken, suggestion
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
 from activebroker.core.names import member_of
-from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.directory.engine import gaps
 from activebroker.directory.engine.announcements import excuse
-from activebroker.directory.engine.changes import Attempt, Change
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.model.channels import Root, inputs_of
 from activebroker.directory.model.names import channel_named
@@ -24,9 +23,8 @@ from activebroker.directory.model.streams import absent_devices
 from activebroker.directory.persistence.format import DEVICE
 from activebroker.matching.offers import NOTHING
 from activebroker.protocol.devices import Device, ForgetDevice, ReportSpool
-from activebroker.protocol.orders import ReleaseInlet
 from activebroker.protocol.requests import OpenSupplier
-from activebroker.protocol.specs import NOWHERE, Offset, Offsets
+from activebroker.protocol.specs import NOWHERE, Offset
 
 
 def restore(context: Context, root: Root) -> None:
@@ -37,20 +35,7 @@ def restore(context: Context, root: Root) -> None:
         left(context, root, name)
 
 
-def received(context: Context, root: Root, body: OpenSupplier) -> Change[Offset]:
-    """How far subscribers have had a spool's events. After the spool's restart they are asked,
-    since only they may know that it was restored from a disk image."""
-    if not body.spool:
-        return NOWHERE
-    found = [inputs_of(each) for each in context.graph.children(root)]
-    if body.unsent is not None and body.stream is not None:
-        inlets = (e for e in root.inlets.values() if e.node in context.members and not e.beside)
-        if calls := [(each.node, ReleaseInlet(each.id, ())) for each in inlets]:
-            found += filter(None, (yield from Attempt[Offsets]([*calls], PUSHDOWN_TIMEOUT)))
-    return max((each.get(body.supplier, NOWHERE) for each in found), default=NOWHERE)
-
-
-def stream_for(root: Root, body: OpenSupplier, new: int, had: Offset) -> int:
+def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> int:
     """The stream of a supplier that opens: the one that it asks for, or a `new` one. Raises
     NameTaken if an absent device has the name."""
     name, device = body.supplier, root.devices.get(body.supplier)
@@ -63,12 +48,18 @@ def stream_for(root: Root, body: OpenSupplier, new: int, had: Offset) -> int:
     if not body.spool:
         return new if body.stream is None else body.stream
     known = device or root.retired.get(name)
-    latest = max(known.stream if known else 0, had[0])
-    if body.unsent is not None and had[0] == body.stream and had[1] > body.unsent:
-        return max(new, latest + 1)
+    had = (inputs_of(each).get(name, NOWHERE)[0] for each in context.graph.children(root))
+    latest = max([known.stream if known else 0, *had])
     if body.stream is None or body.stream < latest or (device and device.spool != body.spool):
         return max(new, latest + 1)
     return body.stream
+
+
+def predecessor(root: Root, body: OpenSupplier) -> Offset | None:
+    """The end of the stream whose sequence numbers a spool continues in a new one."""
+    device = root.devices.get(body.supplier)
+    is_next = device is not None and device.spool == body.spool and body.stream is None
+    return (device.stream, body.seq or 0) if device and is_next else None
 
 
 def opened(context: Context, root: Root, body: OpenSupplier, stream: int) -> None:

@@ -183,11 +183,11 @@ class Channels:
             )
         process = self._members.get(body.node)
         yield from admit(self._context, self._wiring, channel, body.supplier)
-        had = yield from devices.received(self._context, channel, body)
         if self._members.get(body.node) is not process:  # a successor may have its name
             raise Unreachable(f"{body.node!r} was lost.", cause=Cause.PROCESS_LOST, node=body.node)
         outlet = Outlet(self._graph.new_id(), body.node, body.supplier, source=body.source)
-        stream = devices.stream_for(channel, body, self._graph.stream(outlet.id), had)
+        stream = devices.stream_for(self._context, channel, body, self._graph.stream(outlet.id))
+        outlet.follows = devices.predecessor(channel, body)
         outlet.stream, outlet.spooled, outlet.offer = stream, bool(body.spool), body.offer
         try:
             how = stream, body.again, body.source, body.seq, outlet.spooled

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.requests import Distribute
-from activebroker.protocol.specs import Offsets
+from activebroker.protocol.specs import Offset, Offsets
 
 SUPPLIER, CONSUMER, SPARK = "supplier", "consumer", "spark"
 FIXED_PLACES = (SUPPLIER, CONSUMER, SPARK)
@@ -27,6 +27,7 @@ class Outlet:
     relay: str = field(default="", compare=False)  # the relay whose outlet it is, if any
     spooled: bool = False  # its supplier sends from a spool
     offer: str = ""  # of its supplier: see `OpenSupplier`
+    follows: Offset | None = field(default=None, compare=False)  # see `devices.predecessor`
     # The subscribers that it serves whatever its offer is.
     admitted: dict[tuple[str, int], None] = field(default_factory=dict, compare=False)
 

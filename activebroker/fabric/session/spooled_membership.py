@@ -111,12 +111,16 @@ class SpooledMembership(Membership):
             return spool.add(spool.lanes.open(channel, chosen, *how))
 
         buffer = spool.call(open)
-        self.await_lanes([buffer.lane], self._is_fed, PROMPT)
+        self.await_lanes([buffer.lane], self._is_current, PROMPT)
         return buffer
 
     def _is_fed(self, lane: Lane) -> bool:
         running = self.spool.forwarders.get(lane)
         return running is not None and running[0].feed is not None
+
+    def _is_current(self, lane: Lane) -> bool:
+        """Whether the stream of the lane's new events is open."""
+        return lane.record.stream is not None and not lane.record.boundaries and self._is_fed(lane)
 
     def is_finished(self, lane: Lane) -> bool:
         return lane.is_settled and not self._is_fed(lane)

@@ -110,6 +110,8 @@ class SpooledStages(dict[int, _Spooled]):
         assert new is not None
         own.whole, own.replayed = merged(None, start.checkpoint), start.replayed
         own.made_by = old
+        for name in start.checkpoint.inputs if start.unsaved else ():
+            self._report(GapRecord(spec.channel, Cause.STATE_UNSAVED.value, name))
         if not start.checkpoint.state:
             return spec
         if old.lineage.number != new.lineage.number:
@@ -263,7 +265,7 @@ class SpooledStages(dict[int, _Spooled]):
             self._written(stage, SpoolUsed(spec.id))
             return
         own.on_spool = partial(self._written, stage)
-        savepoint = Savepoint(spec.envelope, own.whole, own.replayed)
+        savepoint = Savepoint(spec.envelope, own.whole, own.replayed, stage.checkpointer.fails)
         self._context.effects.append(UseSpool(spec.id, own.key, savepoint))
 
     def _written(self, stage: Stage, answer: SpoolUsed) -> None:

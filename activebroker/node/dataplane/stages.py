@@ -349,6 +349,7 @@ class Stages:
     def _pump(self, stage: Stage) -> None:
         if stage.spec.spooled:
             self.spooled.look(stage)
+            self._acknowledge(stage.checkpointer.acknowledgements())  # may ask for a checkpoint
         beside = () if stage.changer.change is None else self._suppliers()
         if isinstance(stage.order, TimeOrder):
             self._tend(stage, stage.order)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Protocol
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from activebroker.core.decoding import UNDECODABLE, decode
 from activebroker.core.encoding import encoded
@@ -48,6 +48,7 @@ class _Head(Struct, frozen=True):
     saved: list[Output] = []  # output after that
     failures: Offset = NOWHERE
     replayed: tuple[int, ...] = ()
+    unsaved: bool | UnsetType = UNSET
 
     @property
     def parts(self) -> set[str]:
@@ -107,7 +108,10 @@ class CheckpointFiles:
             state, {**head.inputs}, {**head.outputs}, saved, False, head.failures
         )
         savepoint = Savepoint(
-            decode(self._get(head.code), type=Envelope), checkpoint, head.replayed
+            decode(self._get(head.code), type=Envelope),
+            checkpoint,
+            head.replayed,
+            bool(head.unsaved),
         )
         return SpoolUsed(stage, savepoint, {n: self._get(at) for n, at in head.blocks.items()})
 
@@ -137,9 +141,8 @@ class CheckpointFiles:
         }
         blocks = {name: old.blocks.get(name) or put(block(name)) for name in blocks_of(new.state)}
         code, offsets = put(encoded(savepoint.envelope)), ({**new.inputs}, {**new.outputs})
-        head = _Head(
-            code, state, *offsets, blocks, earlier, saved, new.failures, savepoint.replayed
-        )
+        notes = new.failures, savepoint.replayed, savepoint.unsaved or UNSET
+        head = _Head(code, state, *offsets, blocks, earlier, saved, *notes)
         if head != old:  # an idle hook asks for a checkpoint, whatever it has done
             self._blobs.save(key, encoded(head))
             self._heads[key] = head

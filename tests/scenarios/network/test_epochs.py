@@ -149,22 +149,6 @@ def test_new_output_follows_sent_events_that_a_spool_has_dropped():
     assert told(sink) == [("input_lost", "D", 0, 3)]
 
 
-@pytest.mark.parametrize("is_restored", [False, True])
-def test_a_subscription_shows_that_a_disk_image_was_restored(is_restored):
-    scene = Scene(clients=("east", "west", "north"))
-    sink = scene.subscribe("west", "x")
-    source, stream = device(scene, "east")
-    source.publish(*[0] * (5 if is_restored else 2))
-    scene.net.run_for(1)
-    scene.net.kill("east")
-    scene.net.run_for(FOUND_LOST)
-    device(scene, "north", stream, 1, backlog=2, unsent=2)[0].publish(0, 0)
-    scene.net.run_for(1)
-    assert numbers(sink) == ([0, 1, 2, 3, 4, 1, 2] if is_restored else [0, 1, 2])
-    assert told(sink) == [("spool_replaced", "D", 1, 1)] * is_restored
-    assert all(each.repeated for each in scene.ask("west", ReadGaps("x")))
-
-
 def test_a_numbered_batch_that_a_filter_has_forgotten_is_reported():
     scene, (stream, first) = Scene(rejoining=True), begin_of(0)
     sink = scene.subscribe("west", scene.derive(Twice, "supplier"))

@@ -30,6 +30,7 @@ from activebroker.node.dataplane.stage.activity import (
     Task,
     blocks,
 )
+from activebroker.node.dataplane.stage.spooled_output import SpooledOutput
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.letters import Replayed
 from activebroker.protocol.roles import (
@@ -37,7 +38,14 @@ from activebroker.protocol.roles import (
     RelayRole,
     SinkRole,
 )
-from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutput, of_suppliers
+from activebroker.protocol.specs import (
+    NOWHERE,
+    Checkpoint,
+    Offsets,
+    SavedOutput,
+    later,
+    of_suppliers,
+)
 from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import State
 
@@ -110,7 +118,7 @@ class Checkpointer(Activity):
         # Output that is saved leaves after its checkpoint, and a sink may not have it yet: how far
         # the one under way has made some, and the stored ones that wait, as (made, inputs).
         self._made: Offsets = {}
-        self._has_output = False  # a spool has some
+        self._spool = SpooledOutput() if self.spooled else None
         self._unlogged: list[tuple[Offsets, Offsets]] = []
         self._owed = 0  # checkpoints that have to be stored before the filter continues
         self._for_letters = 0  # and before it is folded
@@ -191,6 +199,8 @@ class Checkpointer(Activity):
     def _hasten(self) -> None:
         self._haste = True  # a checkpoint under way may wait for them, too
         self._presses = True
+        if self._spool is not None:
+            self._spool.awaited = dict(self.inputs)
         if self._uncovered:
             self._hurried = self._urged = True
 
@@ -334,7 +344,8 @@ class Checkpointer(Activity):
         outputs, saved = (made, ()) if output is None else output(names)
         if output is not None:
             self._made = made | {each.supplier: each.upto for each in saved}
-        self._has_output |= self.spooled and (bool(saved) or outputs != made)
+        if self._spool is not None:
+            self._spool.taken(has_output=bool(saved) or outputs != made)
         inputs = of_suppliers(self.inputs, names)
         checkpoint = Checkpoint(state, inputs, outputs, saved, changed is not None, self.failures)
         if self.state is CheckpointState.TAKING:
@@ -390,6 +401,8 @@ class Checkpointer(Activity):
         # A log has acknowledged more by now.
         inputs = of_suppliers(self.inputs, checkpoint.inputs) if self._is_log else checkpoint.inputs
         self._unlogged.append((self._made, inputs))
+        if self._spool is not None:
+            self._spool.stored()
         self._haste, self._presses = self._haste or self._presses, self._presses and self._hurried
         return self.acknowledgements()
 
@@ -402,8 +415,11 @@ class Checkpointer(Activity):
         due = []
         while self._unlogged and self._outlet.is_stored(self._unlogged[0][0], self.spooled):
             due.append(self._unlogged.pop(0)[1])
-        if due and self._has_output and not self._unlogged:  # the next one drops that output
-            self._has_output, self._uncovered = False, max(self._uncovered, 1)
+        if (spool := self._spool) is not None:
+            due = spool.release(due, is_last=not self.in_use or self._outlet.ended)
+            if spool.withheld:
+                self._uncovered = max(self._uncovered, 1)
+                self._urged |= later(self._acknowledged, spool.awaited) != self._acknowledged
         if not due:
             return []
         inputs = {name: at for each in due for name, at in each.items()}

@@ -1,0 +1,165 @@
+"""A device with the runtime's own spool restarts, perhaps from an image of its disk."""
+
+import pytest
+from scene_for_tests import FOUND_LOST, Scene
+
+from activebroker.events import encode
+from activebroker.node.inputs import InletOpened
+from activebroker.protocol.requests import Subscribe
+from activebroker.simulation.model.filters import ITEM, All, Count, Item, Twice
+from activebroker.simulation.world.spools import Spooled
+
+
+class Site(Scene):
+    """Device D is at east. Its events are numbered across all restarts."""
+
+    def __init__(self, *filters, at="supplier", **options):
+        super().__init__(spools=("east",), **options)
+        self.channel, self.count, self.spool = "x", 0, self.net.spools["east"]
+        for each in filters:
+            self.channel = self.derive(each, at, self.channel, "hub")
+        self.sink = self.subscribe("west", self.channel)
+        self.own = Spooled(lambda lanes: lanes.open("x", "D", ITEM), lambda _: None)
+        self.spool.suppliers["x", "D"] = self.own
+        self.start()
+
+    def start(self):
+        self.net.start_at_once("east")
+        self.net.run_until(lambda: self.host("east").joined)
+        self.spool.use(self.host("east"), "fabric")
+        self.net.run_until(lambda: self.own.lane is not None)
+
+    def publish(self, count, acknowledged=True, blob=0):
+        for n in range(self.count, self.count + count):
+            seq = self.own.lane.next + len(self.own.waiting)
+            self.own.waiting.append(encode(ITEM, [Item(n, 0, "", bytes(blob))], "D", seq, 0))
+        self.count += count
+        self.spool.wake()
+        self.net.run_until(lambda: self.own.is_settled if acknowledged else not self.own.waiting)
+
+    def kill(self, *others):
+        for each in ("east", *others):
+            self.net.kill(each)
+        self.net.run_for(FOUND_LOST)
+
+    def image(self):
+        """Returns a function that kills the device and restores its disk."""
+        storage, log = self.spool.storage, self.own.lane.log
+        saved = dict(storage.blobs), list(log.records), log.first
+
+        def restore():
+            storage.blobs, log.records, log.first = saved
+            self.kill()
+
+        return restore
+
+
+def numbers(sink):
+    return [each.n for batch in sink.intake.batches for each in batch.contents()]
+
+
+def told(sink):
+    return [(e.cause, e.supplier, e.first, e.last) for e in sink.intake.gaps]
+
+
+@pytest.mark.parametrize("filters", [(), (All,), (Count,), (Twice,), (Count, All), (Count, Twice)])
+def test_a_subscriber_that_comes_meanwhile_gets_only_the_backlog(filters):
+    site = Site(*filters)
+    site.publish(2)
+    site.kill()
+    late = site.subscribe("west", site.channel)
+    site.publish(1, acknowledged=False)
+    site.start()
+    site.publish(1)
+    copies = 1 + (Twice in filters)
+    assert (numbers(late), told(late)) == (sorted([2, 3] * copies), [])
+    assert (numbers(site.sink), told(site.sink)) == (sorted([0, 1, 2, 3] * copies), [])
+
+
+@pytest.mark.parametrize("filters", [(), (All,), (Twice,)])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_new_events_of_a_restored_image_are_delivered(filters, restarts):
+    site = Site(*filters)
+    site.publish(1)
+    restore = site.image()
+    if restarts:
+        site.kill()
+        site.start()
+    site.publish(3)
+    restore()
+    site.publish(1, acknowledged=False)
+    site.start()
+    site.publish(1)
+    assert numbers(site.sink) == sorted([*range(6)] * (1 + (Twice in filters)))
+    assert not told(site.sink)
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_they_also_reach_a_subscription_that_was_away(is_restored):
+    site = Site(rejoining=True)
+    net, legacies, inlet = site.net, [], site.sink.inlet
+    site.publish(1)
+    restore = site.image()
+    site.publish(3)
+    net.rejoin = lambda host, left: (legacies.append(left), net.end_process(host))
+    site.directory.context.outside.expel("west")
+    net.run_until(lambda: legacies)
+    (restore if is_restored else site.kill)()
+    site.start()
+    net.run_for(3)
+    net.join(host := net.restart("west", legacies[0]))
+    net.run_until(lambda: host.joined)
+    host.intakes[inlet] = site.sink.intake
+    host.give(InletOpened(inlet, legacies[0].received[inlet]))
+    site.ask("west", Subscribe("x", "west", inlet))
+    site.publish(2)
+    assert (numbers(site.sink), told(site.sink)) == ([*range(6)], [])
+
+
+def test_the_backlog_of_a_superseded_image_is_reported():
+    site = Site()
+    site.publish(1)
+    site.publish(2, acknowledged=False)
+    restore = site.image()
+    site.kill()
+    site.start()
+    site.publish(1)
+    restore()
+    site.publish(1, acknowledged=False)
+    site.start()
+    site.publish(1)
+    assert numbers(site.sink) == [0, 1, 2, 3, 1, 2, 4, 5]
+    assert told(site.sink) == [("spool_replaced", "D", 1, 2)]
+    assert site.sink.intake.gaps[0].repeated
+
+
+class Unpicklable(Count):
+    def enqueue(self, event):
+        self.rest = [(each for each in event.content.trace)]
+        super().enqueue(event)
+
+
+def test_a_state_that_could_not_be_pickled_is_reported_when_it_is_lost():
+    site = Site(Unpicklable)
+    site.publish(2)
+    assert not told(site.sink)
+    site.kill()
+    site.start()
+    site.publish(1)
+    assert site.sink.traces == ["0/1", "1/2", "2/1"]
+    assert told(site.sink) == [("state_unsaved", "D", 0, None)]
+
+
+def test_sent_events_that_are_dropped_after_the_reopening_are_reported():
+    site = Site(Twice, at="atlanta")
+    site.publish(1)
+    site.net.network.cut("atlanta", "hub", 5.0)
+    site.publish(3, acknowledged=False)
+    site.net.run_until(lambda: len(site.sink.traces) == 8)
+    site.kill("atlanta")
+    site.start()
+    site.net.run_until(lambda: site.directory.graph.channels["x"].outlet("D"))
+    site.own.lane.drop_before(3)
+    site.publish(2)
+    assert numbers(site.sink) == sorted([*range(6)] * 2)
+    assert {each[:3] for each in told(site.sink)} == {("input_lost", "D", 1)}
