@@ -213,7 +213,8 @@ class SpooledStages(dict[int, _Spooled]):
 
     def when_fed(self, stage: Stage, start: Step) -> None:
         """Saved output must wait for its subscribers, whose flows open before that of the input."""
-        if stage.inlet.flows or stage.inlet.closing or stage.inbox or stage.handover.moving:
+        has_opened = stage.inlet.flows or stage.inlet.sources  # a flow may have ended already
+        if has_opened or stage.inlet.closing or stage.inbox or stage.handover.moving:
             if self._has_missed_change(stage):
                 self._begin_version(stage)
             start()

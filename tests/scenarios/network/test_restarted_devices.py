@@ -3,6 +3,7 @@
 import pytest
 from scene_for_tests import FOUND_LOST, Scene
 
+from activebroker.core.errors import MoveRefused
 from activebroker.events import encode
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.requests import Subscribe
@@ -14,7 +15,7 @@ class Site(Scene):
     """Device D is at east. Its events are numbered across all restarts."""
 
     def __init__(self, *filters, at="supplier", **options):
-        super().__init__(spools=("east",), **options)
+        super().__init__(brokers=("atlanta",), spools=("east",), **options)
         self.channel, self.count, self.spool = "x", 0, self.net.spools["east"]
         for each in filters:
             self.channel = self.derive(each, at, self.channel, "hub")
@@ -131,6 +132,25 @@ def test_the_backlog_of_a_superseded_image_is_reported():
     assert numbers(site.sink) == [0, 1, 2, 3, 1, 2, 4, 5]
     assert told(site.sink) == [("spool_replaced", "D", 1, 2)]
     assert site.sink.intake.gaps[0].repeated
+
+
+@pytest.mark.parametrize("at", ["atlanta", "supplier"])
+def test_a_state_outlasts_streams_without_events(at):
+    site = Site(Count, at=at)
+    site.supplier("west", "A")
+    site.publish(2)
+    site.kill()
+    site.start()
+    site.net.run_for(5)
+    site.kill()
+    if at == "supplier":
+        with pytest.raises(MoveRefused):
+            site.move(site.channel, "atlanta")
+    else:
+        site.move(site.channel, "supplier")
+    site.start()
+    site.publish(1)
+    assert (site.sink.traces, told(site.sink)) == (["0/1", "1/2", "2/3"], [])
 
 
 class Unpicklable(Count):
