@@ -76,7 +76,7 @@ from activebroker.directory.tables.tables import Tables
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.devices import ForgetDevice, ReportSpool
 from activebroker.protocol.flows import FlowDropped
-from activebroker.protocol.gaps import GapFound, ReadGaps
+from activebroker.protocol.gaps import GapFound, ReadGaps, ReportLosses
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
 from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, LettersPosted, ReadLetters, ReplayLetters
@@ -350,6 +350,8 @@ class Directory:
                 return self._channels.open_supplier(body)
             case CloseSupplier():
                 return self._channels.close_supplier(body)
+            case ReportLosses():
+                return epochs.supplier_closed(self.context, body)
             case ForgetDevice():
                 return epochs.forget_device(self.context, body)
             case Subscribe():

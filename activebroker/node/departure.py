@@ -21,7 +21,7 @@ from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.projector import CutBuffers
 from activebroker.node.dataplane.inlets import Inlets
-from activebroker.node.dataplane.outlets import Outlets, Succession
+from activebroker.node.dataplane.outlets import Outlets, Succession, end_of
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.stages import Stages
@@ -30,7 +30,7 @@ from activebroker.node.links.peers import Peers
 from activebroker.node.lost_output import LostOutput
 from activebroker.protocol.flows import Events
 from activebroker.protocol.frame import Buffers
-from activebroker.protocol.gaps import Loss
+from activebroker.protocol.gaps import Loss, ReportLosses
 from activebroker.protocol.messages import Body, CallBody
 from activebroker.protocol.numbered import begin_of, is_numbered
 from activebroker.protocol.requests import OpenSupplier, Subscribe, SubscribeAcross
@@ -96,6 +96,8 @@ class Departure:
                 return replace(
                     body, bookmarks={e: self._inlets.bookmarks.for_request(e) for e in inlets}
                 )
+            case ReportLosses(channel, name) if body.idle is not None:
+                return replace(body, idle=self._context.now - before.published[channel, name])
             case OpenSupplier(channel, name, again=True) if (channel, name) in before.streams:
                 at, time = before.streams[channel, name], before.published.get((channel, name))
                 paused = None if time is None else (at[1], self._context.now - time)
@@ -232,6 +234,8 @@ class Departure:
         return replace(
             left,
             subscribers=self._after_filtered(left.subscribers),
+            ends=self._outlets.closed
+            | {e.stream: end for e in self._plane.outlets.values() if (end := end_of(e))},
             unacknowledged=self._unacknowledged,
             losses=self._lost.losses(streams, self._stages.stopped_at_suppliers.values()),
             bookmarks=self._inlets.bookmarks.left(),

@@ -154,6 +154,15 @@ class RequiredLog(Struct, frozen=True):
     is_filter: bool = False  # no log, but a kept filter that may lack events
 
 
+class StreamEnd(Struct, frozen=True):
+    """The sequence number after a supplier's last event at a node."""
+
+    channel: str
+    supplier: str
+    seq: int
+    is_complete: bool  # filters need no state for it any more
+
+
 class Legacy(Struct, frozen=True):
     """What a node has left when it left a fabric that it could not reach; the program's next node
     continues with it."""
@@ -183,6 +192,7 @@ class Legacy(Struct, frozen=True):
     published: Mapping[tuple[str, str], float] = field(default_factory=dict)
     # By supplier and stream: what filters at suppliers have lost.
     losses: Mapping[tuple[str, int], tuple[Loss, ...]] = field(default_factory=dict)
+    ends: Mapping[int, StreamEnd] = field(default_factory=dict)  # by stream
 
     def then(self, later: Legacy) -> Legacy:
         """What this node has left together with a later one, which was lost before it had taken
@@ -202,6 +212,7 @@ class Legacy(Struct, frozen=True):
             {**self.made, **later.made},
             unfiltered=later.unfiltered,
             bookmarks={**self.bookmarks, **later.bookmarks},
+            ends={**self.ends, **later.ends},
             published={**self.published, **later.published},
             losses={
                 key: tuple(dict.fromkeys(self.losses.get(key, ()) + later.losses.get(key, ())))

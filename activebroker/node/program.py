@@ -27,6 +27,7 @@ from activebroker.core.timeouts import CHANNEL_RETURN_TIMEOUT
 from activebroker.filters import Envelope
 from activebroker.matching import Interest
 from activebroker.node.effects import Legacy
+from activebroker.protocol.gaps import ReportLosses
 from activebroker.protocol.groups import OpenGroup
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import (
@@ -45,7 +46,7 @@ from activebroker.protocol.requests import (
     Unsubscribe,
 )
 from activebroker.protocol.sources import AddSource, ChangeSource
-from activebroker.protocol.specs import ChannelInfo, Since
+from activebroker.protocol.specs import NOWHERE, ChannelInfo, Since
 
 log = logging.getLogger(__name__)
 LOOK_UP = 0.1  # seconds between attempts
@@ -266,6 +267,7 @@ class Program(Generic[S, P]):
                 asking = replace(across, node=node.name, resumes=resumes)
             if error := (yield from _ask(asking, until)).error:
                 subscriber.end(error if durable else self._explained(error, subscriber.channel))
+        resumed: set[int] = set()
         for key, publisher in list(self.suppliers.items()):
             if key not in self.suppliers:
                 continue  # it was closed meanwhile
@@ -275,9 +277,13 @@ class Program(Generic[S, P]):
             if error:
                 publisher.fail(error)
                 continue
+            resumed.add(left.streams.get(names, NOWHERE)[0])
             node.publish_to(outlet, publisher)
             if (tree := self._trees.get(names)) and (error := (yield from _ask(tree)).error):
                 log.error("%s", error)
+        for report in _unreported(left, resumed):
+            if error := (yield from _ask(report)).error:
+                log.error("supplier %r may have lost events: %s", report.supplier, error)
         for name, adding in list(self._sources.items()):
             if error := (yield from _ask(adding)).error:
                 log.error("source %r does not continue: %s", name, error)
@@ -313,6 +319,19 @@ class Program(Generic[S, P]):
 def parts_of(subscriber: S) -> list[S]:
     """Of a subscription across channels, those to each channel."""
     return list(getattr(subscriber, "parts", {}).values())
+
+
+def _unreported(left: Legacy, resumed: set[int]) -> Iterator[ReportLosses]:
+    """What the node before has lost of the streams that no supplier has resumed."""
+    for stream, end in left.ends.items():
+        names, losses = (end.channel, end.supplier), left.losses.get((end.supplier, stream), ())
+        first = min((each.first_seq for each in left.unacknowledged.get(stream, ())), default=None)
+        if end.is_complete:
+            losses = tuple(each for each in losses if not each.of_state)
+        was_open = names in left.published and left.streams[names][0] == stream
+        if stream not in resumed and (losses or first is not None or was_open):
+            idle = 0.0 if was_open else None  # the node has the clock, and completes it
+            yield ReportLosses(*names, (stream, end.seq), losses, first, idle)
 
 
 def _resuming(subscriber: Subscriber, node: str, left: Legacy) -> Subscribe:

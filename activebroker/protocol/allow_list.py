@@ -125,7 +125,12 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
     Rule.OWN_INLET: (requests.Unsubscribe,),
     Rule.OWN_FILTER: (requests.Reconfigure, requests.DescribeFilter, requests.ReadShared),
     Rule.ANY_ROLE: (requests.OpenChannel, requests.FindLog, gaps.ReadGaps),
-    Rule.PUBLISH: (requests.OpenSupplier, requests.BeginBatch, requests.EndBatch),
+    Rule.PUBLISH: (
+        gaps.ReportLosses,
+        requests.OpenSupplier,
+        requests.BeginBatch,
+        requests.EndBatch,
+    ),
     Rule.SUBSCRIBE: (
         requests.Subscribe,
         requests.SubscribeAcross,

@@ -46,3 +46,4 @@ class Device(msgspec.Struct, frozen=True):
     dropped: int = 0
     offer: str = ""
     is_open: bool = False
+    first_stream: int | msgspec.UnsetType = msgspec.UNSET  # if `stream` continues earlier ones

@@ -58,6 +58,17 @@ class Loss(msgspec.Struct, frozen=True):
     repeated: bool = False  # the filter has forgotten a numbered batch, and gets it again
 
 
+class ReportLosses(Request, frozen=True):
+    """A process has rejoined, and reports what it has lost of a supplier that is closed by now."""
+
+    channel: str
+    supplier: Name
+    end: Offset  # of the supplier's events
+    losses: tuple[Loss, ...] = ()
+    unacknowledged: Count | None = None  # the first event that a subscriber may lack
+    idle: float | None = None  # seconds since its last event, if it was open during the cut
+
+
 class GapFound(Message, frozen=True):
     """A node reports a gap to the directory. The process of an invited member may report those of
     its own filters, suppliers and subscriptions."""

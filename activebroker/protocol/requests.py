@@ -8,7 +8,7 @@ from activebroker.filters.shipping.delta import Delta
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.devices import Count, ForgetDevice, ReportSpool, SpoolId
-from activebroker.protocol.gaps import Loss, ReadGaps
+from activebroker.protocol.gaps import Loss, ReadGaps, ReportLosses
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
@@ -348,6 +348,7 @@ ChangeRequest = (
     | CloseChannel
     | OpenSupplier
     | CloseSupplier
+    | ReportLosses
     | ForgetDevice
     | Subscribe
     | FindLog

@@ -42,7 +42,7 @@ def for_device(context: Context, channel: Derived, node: str, spec: StageSpec) -
     seed, last, root = None, channel.checkpoint, channel.root
     if envelope is not None and last is not None:
         here = devices_at(root, [context.members[node]])
-        if own := [n for n in here if _is_current(root, n, last.inputs)]:
+        if own := [n for n in here if _is_continued(root, n, last.inputs)]:
             state = {name: last.state[name] for name in own if name in last.state}
             saved = tuple(each for each in last.saved if each.supplier in own)
             offsets = of_suppliers(last.inputs, own), of_suppliers(last.outputs, own)
@@ -99,7 +99,7 @@ def absent(context: Context, channel: Derived) -> list[str]:
     began = root.subscribers.get(top.name, {})
     running = devices_at(root, (context.members.get(e.node) for e in channel.stages.values()))
     away = (name for name in root.devices if name not in running)
-    return [n for n in away if _is_current(root, n, began)]
+    return [n for n in away if _is_continued(root, n, began)]
 
 
 def can_leave(channel: Derived) -> bool:
@@ -196,6 +196,13 @@ def _refuse(channel: Derived, what: str, request: Feature, devices: list[str]) -
         names = ", ".join(map(repr, devices[:NAMED])) + more
         subject = f"The filter of channel {channel.name!r} {what}, because of {names}"
         check(subject, request, Feature.ABSENT_DEVICE, channel=channel.name, supplier=devices[0])
+
+
+def _is_continued(root: Root, name: str, offsets: Offsets) -> bool:
+    """Whether the offsets are in a device's stream, or in one from before its restarts."""
+    if (device := root.devices.get(name)) is None:
+        return False
+    return (device.first_stream or device.stream) <= offsets.get(name, NOWHERE)[0] <= device.stream
 
 
 def _is_current(root: Root, name: str, offsets: Offsets) -> bool:

@@ -69,7 +69,12 @@ def opened(context: Context, root: Root, body: OpenSupplier, stream: int) -> Non
         gaps.report(context, root, Cause.SPOOL_REPLACED, *span, repeated=True)
     if body.spool or body.offer or body.supplier in root.retired:
         about = body.node, context.time, body.backlog, body.dropped, body.offer
-        _store(context, root, body.supplier, Device(body.spool, stream, *about, is_open=True))
+        record, last = Device(body.spool, stream, *about, True), root.devices.get(body.supplier)
+        if last is not None and last.stream == stream:
+            record = replace(record, first_stream=last.first_stream)
+        elif last is not None and last.spool == body.spool:
+            record = replace(record, first_stream=last.first_stream or last.stream)
+        _store(context, root, body.supplier, record)
 
 
 def reported(context: Context, body: ReportSpool, done: Done) -> None:

@@ -7,10 +7,10 @@ the stage raises its count to that of its subscribers. The events before it are 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from activebroker.core.errors import Cause
-from activebroker.directory.engine import devices, gaps
+from activebroker.directory.engine import bookmarks, devices, gaps
 from activebroker.directory.engine.bookmarks import LOG_WAIT
 from activebroker.directory.engine.changes import Attempt, Calls, Change
 from activebroker.directory.engine.context import Context
@@ -21,7 +21,7 @@ from activebroker.directory.model.roles import JoinBranch, Log, Partitioner
 from activebroker.directory.recovery.hook_horizons import published
 from activebroker.matching import COUNTED
 from activebroker.protocol.devices import ForgetDevice
-from activebroker.protocol.gaps import Loss
+from activebroker.protocol.gaps import Loss, ReportLosses
 from activebroker.protocol.orders import BeginEpoch, ReportLog
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.protocol.specs import NOWHERE, Checkpoint, LogInfo, Offset, later
@@ -37,6 +37,30 @@ def supplier_returned(
         for child in (each for each in context.graph.children(root) if each.recovers):
             had = max(inputs_of(child).get(name, NOWHERE), (stream, 0))
             losses.append(Loss(child.name, had[1], retained=(stream, body.seq)))
+    yield from _report_losses(context, root, name, losses, begins)
+    if body.spool and stream == body.stream:
+        begins = stream, body.seq + body.backlog
+    for step in [each for each in context.graph.below(root) if name in each.recovery.unbegun]:
+        first = step.recovery.unbegun.pop(name)
+        if begins != NOWHERE:
+            yield from _begin(context, step, name, first, begins)
+        context.recorder.lack(step, name)
+
+
+def supplier_closed(context: Context, body: ReportLosses) -> Change[None]:
+    """Report the same for a supplier that does not return, and the events that it cannot resend."""
+    if isinstance(root := context.graph.channels.get(body.channel), Root):
+        name, (_, seq) = body.supplier, body.end
+        if body.unacknowledged is not None:
+            gaps.report(context, root, Cause.SUPPLIER_AWAY, name, body.unacknowledged, seq - 1)
+        if body.idle is not None and name in root.absent:
+            bookmarks.supplier_returned(context, root, name, seq, body.idle)
+        yield from _report_losses(context, root, name, body.losses, body.end)
+
+
+def _report_losses(
+    context: Context, root: Root, name: str, losses: Iterable[Loss], begins: Offset
+) -> Change[None]:
     for loss in losses:
         channel = context.graph.channels.get(loss.channel)
         if not isinstance(channel, Derived) or channel.root is not root:
@@ -53,13 +77,6 @@ def supplier_returned(
             context.recorder.lack(channel, name)
             if channel.recovery.restarted:
                 yield from _begin(context, channel, name, loss.first, begins)
-    if body.spool and stream == body.stream:
-        begins = stream, body.seq + body.backlog
-    for step in [each for each in context.graph.below(root) if name in each.recovery.unbegun]:
-        first = step.recovery.unbegun.pop(name)
-        if begins != NOWHERE:
-            yield from _begin(context, step, name, first, begins)
-        context.recorder.lack(step, name)
 
 
 def recovering(context: Context, channel: Derived, is_first: bool) -> Change[None]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, ProtocolError
-from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_ABSENT_SUPPLIERS
 from activebroker.core.timeouts import PROGRESS_INTERVAL
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import COUNTED, Chunk, Interest
@@ -27,7 +27,14 @@ from activebroker.node.dataplane.flow.subscribers import Item, OutFlow
 from activebroker.node.dataplane.holds import Holds
 from activebroker.node.dataplane.plane import Arrival, Plane, SharedArrival
 from activebroker.node.dataplane.stream_sender import Draft, StreamSender
-from activebroker.node.effects import CancelTimer, EndSupplier, RequiredLog, ResumeOutlet, SetTimer
+from activebroker.node.effects import (
+    CancelTimer,
+    EndSupplier,
+    RequiredLog,
+    ResumeOutlet,
+    SetTimer,
+    StreamEnd,
+)
 from activebroker.node.inputs import HistoryRead
 from activebroker.node.multicast.carrier import Carrier
 from activebroker.protocol.flows import (
@@ -70,6 +77,8 @@ class Outlets:
         self._leaving: dict[str, list[Shipment]] = {}  # by peer, in order
         self._before = Succession({}, {})
         self.awaited: Mapping[str, Mapping[str, Offsets]] = {}  # subscribers that may come back
+        # By stream, the latest closed suppliers, whose events may be under way: see `end_of`.
+        self.closed: dict[int, StreamEnd] = {}
         self.blocked: dict[int, None] = {}  # supplier outlets that were not ready
         self.blocked_since: dict[int, float] = {}
         self._progressing: set[int] = set()  # outlets whose progress has a timer
@@ -482,6 +491,10 @@ class Outlets:
     def remove(self, id: int) -> None:
         """Remove an outlet that has ended and has nothing more to send."""
         outlet = self._plane.outlets.pop(id)
+        if (end := end_of(outlet)) is not None:
+            self.closed[outlet.stream] = end
+            if len(self.closed) > MAX_ABSENT_SUPPLIERS:
+                del self.closed[next(iter(self.closed))]
         self._unblock(outlet)
         outlet.totals.suppliers -= outlet.supplier is not None
         self._plane.accounts.close(outlet.totals, self._context.now)
@@ -499,6 +512,15 @@ class Outlets:
     def _touched(self, id: int) -> Outlet | None:
         self._plane.touch(id)
         return self._plane.outlets.get(id)
+
+
+def end_of(outlet: Outlet) -> StreamEnd | None:
+    """How far a supplier has come. None if it has no events, or repeats them by itself."""
+    at = outlet.offsets.get(outlet.supplier or "")
+    if outlet.supplier is None or at is None or outlet.is_source or is_numbered(at):
+        return None
+    seq = max(at[1] - outlet.has_end, (outlet.begins or NOWHERE)[1])
+    return StreamEnd(outlet.channel, outlet.supplier, seq, outlet.has_end)
 
 
 def _shipment(outlet: Outlet, chunk: Chunk, kind: tuple[str, bool | None] = ("", None)) -> Shipment:

@@ -180,6 +180,25 @@ def test_key_groups_get_each_event_once(filter, lost):
         assert sink.of(name) == [f"{n}/{n + 1}" for n in range(count)]
 
 
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("spread", [False, True])
+def test_forgetting_a_device_that_a_recovered_window_awaits(spread):
+    scene = scene_of()
+    results = window(scene, spread=spread)
+    sink, device, other = scene.subscribe("west", "w"), Device(scene), scene.supplier("west", "A")
+    other.publish(*[1] * 35)
+    scene.net.run_for(3)
+    device.publish(*[0] * 15)
+    scene.net.run_until(lambda: len(results()) == 2)
+    kill(scene, "east", "atlanta")
+    assert not sink.intake.gaps
+    scene.ask("west", ForgetDevice("x", "D"))
+    scene.net.run_for(5)
+    told = {(each.cause, each.supplier) for each in sink.intake.gaps}
+    whole = [(0, 0, 10), (0, 1, 10), (10, 0, 5), (10, 1, 10), (20, 1, 10)]
+    assert (sorted(results()), told) == (whole, {("input_lost", "D")} if spread else set())
+
+
 def test_a_name_never_goes_back_to_an_earlier_stream():
     scene = scene_of()
     first = (device := Device(scene)).stream

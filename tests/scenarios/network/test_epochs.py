@@ -1,8 +1,11 @@
 """Output that cannot be made again is reported, and new output does not pass for a duplicate."""
 
+from contextlib import suppress
+
 import pytest
 from scene_for_tests import FOUND_LOST, Scene, Source
 
+from activebroker.node.program import Answer, Program
 from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.numbered import begin_of
 from activebroker.protocol.requests import OpenSupplier
@@ -25,12 +28,18 @@ def cut_off(scene):
         net.network.cut("east", other, 100.0)
         net.network.cut(other, "east", 100.0)
 
-    def rejoin(before):
+    def rejoin(before=None):
         net.run_until(lambda: legacies)
         net.run_for(FOUND_LOST)
         net.network.heal()
         net.join(host := net.restart("east", legacies[0]))
         net.run_until(lambda: host.joined)
+        if before is None:  # the program has closed it
+            steps, answer = Program().restore(host, legacies[0], net.env.now), None
+            with suppress(StopIteration):
+                while True:
+                    answer = Answer(scene.ask("east", steps.send(answer).body), None, net.env.now)
+            return None
         source = Source(host, "A", scene.ask("east", OpenSupplier("x", "A", "east", again=True)))
         source.published = before.published
         return source
@@ -125,6 +134,38 @@ def test_a_filter_below_is_lost_again_in_its_new_epoch(is_checkpointed):
     reported = {n for e in sink.intake.gaps for n in range(e.first, e.last + 1)}
     assert reported <= {*range(2, 5 if is_checkpointed else 6)}
     assert all(numbers(sink).count(n) == 2 for n in {*range(source.published)} - reported)
+
+
+@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.parametrize(
+    ("filter", "when", "gaps"),
+    [
+        (None, "idle", []),
+        (None, "busy", [("supplier_away", "A", 3, 4)]),
+        (None, "just before", [("supplier_away", "A", 3, 4)]),
+        (Twice, "busy", [("output_lost", "A", 3, 4)]),
+        (Twice, "just before", [("output_lost", "A", 3, 4)]),
+        (Count, "idle", [("state_lost", "A", 0, 2)]),
+        (Count, "long before", []),
+    ],
+)
+def test_the_losses_of_a_supplier_that_is_closed_are_reported(filter, when, gaps):
+    scene = Scene(rejoining=True, brokers=())
+    sink = scene.subscribe("west", scene.derive(filter, "supplier") if filter else "x")
+    (source := scene.supplier("east", "A")).publish(0, 0, 0)
+    if when == "long before":
+        scene.close_supplier(source)
+    scene.net.run_for(3)
+    if when == "just before":
+        scene.net.network.cut("east", "west", 100.0)
+        source.publish(0, 0)
+        scene.close_supplier(source)
+    rejoin = cut_off(scene)
+    if when == "busy":
+        source.publish(0, 0)
+    rejoin()
+    scene.net.run_for(1)
+    assert (set(numbers(sink)), told(sink)) == ({0, 1, 2}, gaps)
 
 
 def device(scene, host, stream=None, seq=0, **how):

@@ -10,6 +10,8 @@ from activebroker.protocol.requests import Subscribe
 from activebroker.simulation.model.filters import ITEM, All, Count, Item, Twice
 from activebroker.simulation.world.spools import Spooled
 
+pytestmark = pytest.mark.slow(sample=6, ci=2)
+
 
 class Site(Scene):
     """Device D is at east. Its events are numbered across all restarts."""
@@ -96,7 +98,8 @@ def test_new_events_of_a_restored_image_are_delivered(filters, restarts):
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-def test_they_also_reach_a_subscription_that_was_away(is_restored):
+@pytest.mark.parametrize("missed", [0, 1])
+def test_they_also_reach_a_subscription_that_was_away(is_restored, missed):
     site = Site(rejoining=True)
     net, legacies, inlet = site.net, [], site.sink.inlet
     site.publish(1)
@@ -107,6 +110,7 @@ def test_they_also_reach_a_subscription_that_was_away(is_restored):
     net.run_until(lambda: legacies)
     (restore if is_restored else site.kill)()
     site.start()
+    site.publish(missed)
     net.run_for(3)
     net.join(host := net.restart("west", legacies[0]))
     net.run_until(lambda: host.joined)
@@ -114,7 +118,9 @@ def test_they_also_reach_a_subscription_that_was_away(is_restored):
     host.give(InletOpened(inlet, legacies[0].received[inlet]))
     site.ask("west", Subscribe("x", "west", inlet))
     site.publish(2)
-    assert (numbers(site.sink), told(site.sink)) == ([*range(6)], [])
+    seq = 1 if is_restored else 4
+    assert numbers(site.sink) == [0, 1, 2, 3, 4 + missed, 5 + missed]
+    assert told(site.sink) == [("consumer_away", "D", seq, seq)] * missed
 
 
 def test_the_backlog_of_a_superseded_image_is_reported():

@@ -6,6 +6,7 @@ import os
 import resource
 import shutil
 import socket
+import threading
 import time
 from dataclasses import dataclass, make_dataclass
 from functools import partial
@@ -162,6 +163,30 @@ def test_a_hub_without_its_data_gets_the_backlog_when_it_has_its_log_again(hub, 
         until(lambda: "call channel.log" in caplog.text, "the device says what it waits for")
         hub.log()
         assert hub.logged(2) == [0, 1]
+
+
+@pytest.mark.slow(ci=True)
+def test_a_subscription_that_returns_after_the_backlog_has_left_is_told(hub, monkeypatch):
+    with ab.connect(hub.address, hub.key) as consumer:
+        told, may_return = [], threading.Event()
+        events = consumer.channel("readings").subscribe(timeout=PATIENCE, on_gap=told.append)
+        hub.run([0])
+        reconnector = consumer._membership._reconnector
+        attempt = reconnector._attempt
+        monkeypatch.setattr(
+            reconnector, "_attempt", lambda: may_return.wait(PATIENCE) and attempt()
+        )
+        hub.stop()
+        hub.run([1, 2])
+        hub.start(logs=False)
+        hub.channel.log(hub.path / "another log", at="hub")
+        with hub.device() as fabric:
+            (supplier := pump(fabric)).flush(acknowledged=True)
+            may_return.set()
+            consumer.status()
+            publish(supplier, [3])
+            assert [each.content.n for each in islice(events, 2)] == [0, 3]
+            assert [each.cause for each in told] == ["consumer_away"]
 
 
 @pytest.mark.slow
