@@ -6,6 +6,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
 import activebroker as ab
@@ -13,6 +14,7 @@ from activebroker.core.errors import LogUnavailable
 from activebroker.events import TypeRegistry, load
 from activebroker.node.effects import UseSpool
 from activebroker.node.execution.checkpoint_files import INLINE_BYTES, CheckpointFiles
+from activebroker.protocol.devices import Device
 from activebroker.protocol.specs import Checkpoint, SavedOutput
 from activebroker.runtime.spool.folder import Folder
 from derivation.protocol import InBlocks
@@ -52,6 +54,16 @@ def test_the_stored_checkpoint_is_read(disk):
     *batches, end = checkpoint.saved
     read = [load(types.resolve(e.type), e.supplier, e.buffers).seqs.tolist() for e in batches]
     assert (read, end) == ([[2, 3], [4, 5]], SavedOutput("a", (7, 7)))
+
+
+def test_the_optional_keys_of_a_restarted_device_are_read_and_not_written_unasked(disk):
+    stored = decode(STORED.with_name("restarted_device_1.msgpack").read_bytes())
+    assert decode(encode(stored["device"]), type=Device).first_stream == 7
+    assert b"first_stream" not in encode(Device("one", 9, "east", 1.0))
+    disk.save(KEY, encode(decode(disk.load(KEY)) | stored["head"]))
+    assert (last := use(files := CheckpointFiles(disk)).savepoint).unsaved
+    use(files, savepoint=replace(last, unsaved=False))
+    assert "unsaved" not in decode(disk.load(KEY))
 
 
 def test_a_write_that_fails_at_any_step_leaves_the_last_checkpoint(disk):

@@ -166,7 +166,11 @@ def test_a_hub_without_its_data_gets_the_backlog_when_it_has_its_log_again(hub, 
 
 
 @pytest.mark.slow(ci=True)
-def test_a_subscription_that_returns_after_the_backlog_has_left_is_told(hub, monkeypatch):
+@pytest.mark.parametrize("logs", [False, True])
+def test_a_subscription_returns_after_the_backlog_has_left(hub, monkeypatch, logs):
+    if not logs:
+        hub.stop()
+        hub.start(logs)
     with ab.connect(hub.address, hub.key) as consumer:
         told, may_return = [], threading.Event()
         events = consumer.channel("readings").subscribe(timeout=PATIENCE, on_gap=told.append)
@@ -178,15 +182,15 @@ def test_a_subscription_that_returns_after_the_backlog_has_left_is_told(hub, mon
         )
         hub.stop()
         hub.run([1, 2])
-        hub.start(logs=False)
-        hub.channel.log(hub.path / "another log", at="hub")
-        with hub.device() as fabric:
+        hub.start(logs)
+        with hub.channel.subscribe(), hub.device() as fabric:
             (supplier := pump(fabric)).flush(acknowledged=True)
             may_return.set()
             consumer.status()
             publish(supplier, [3])
-            assert [each.content.n for each in islice(events, 2)] == [0, 3]
-            assert [each.cause for each in told] == ["consumer_away"]
+            expected = [0, 1, 2, 3] if logs else [0, 3]
+            assert [each.content.n for each in islice(events, len(expected))] == expected
+            assert [each.cause for each in told] == ([] if logs else ["consumer_away"])
 
 
 @pytest.mark.slow
