@@ -61,7 +61,8 @@ def test_the_optional_keys_of_a_restarted_device_are_read_and_not_written_unaske
     assert decode(encode(stored["device"]), type=Device).first_stream == 7
     assert b"first_stream" not in encode(Device("one", 9, "east", 1.0))
     disk.save(KEY, encode(decode(disk.load(KEY)) | stored["head"]))
-    assert (last := use(files := CheckpointFiles(disk)).savepoint).unsaved
+    last = use(files := CheckpointFiles(disk)).savepoint
+    assert last.unsaved
     use(files, savepoint=replace(last, unsaved=False))
     assert "unsaved" not in decode(disk.load(KEY))
 

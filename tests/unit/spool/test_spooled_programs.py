@@ -190,7 +190,9 @@ def test_a_subscription_returns_after_the_backlog_has_left(hub, monkeypatch, log
             publish(supplier, [3])
             expected = [0, 1, 2, 3] if logs else [0, 3]
             assert [each.content.n for each in islice(events, len(expected))] == expected
-            assert [each.cause for each in told] == ([] if logs else ["consumer_away"])
+            # A slow restart adds a gap for the suppliers that the hub may have forgotten.
+            own = [(each.cause, each.count) for each in told if "pump" in each.seqs]
+            assert own == ([] if logs else [("consumer_away", 2)])
 
 
 @pytest.mark.slow
