@@ -32,7 +32,7 @@ from activebroker.backup.manifest import (
 )
 from activebroker.core.decoding import decode
 from activebroker.core.errors import ActiveBrokerError, DataUnavailable, LogDamaged
-from activebroker.directory.persistence.format import CHANNEL, Declaration
+from activebroker.directory.persistence.format import CHANNEL, RESTORED, REUSED, Declaration, Reused
 from activebroker.fabric.broker.host import LOCAL
 from activebroker.io.stores import store_at
 from activebroker.log import committed, copy_log
@@ -41,6 +41,7 @@ from activebroker.log.lock import Lock
 from activebroker.log.objects.segments import StoredSegments
 from activebroker.log.relocation import MOVED, moved_to
 from activebroker.log.segments import Gone, Segment, numbers
+from activebroker.protocol.copies import Record
 from activebroker.storage import restore_snapshot
 from activebroker.storage.database import Database
 from activebroker.storage.directory import DATABASE, FILES, lock
@@ -109,6 +110,8 @@ def restore_backup(
             raise DataUnavailable(f"{path} is in the backup itself: restore to another place.")
     with ExitStack() as stack, _errors():
         destinations, logs = [], []
+        # Other brokers restore their own logs. Those of this backup are added below.
+        reused = {e.channel: Reused(0) for e in manifest.omitted if not (e.in_store or keep_logs)}
         if directory is not None:
             stack.enter_context(closing(lock(directory)))
             old = [directory / each for each in FILES if (directory / each).exists()]
@@ -120,7 +123,9 @@ def restore_backup(
                 )
             moved = {e.channel: str(p) for e, p in zip(manifest.logs, paths, strict=True)}
             moved |= {log.channel: str(path) for log, path in copies.items()}
-            fill = partial(_fill_database, folder, manifest.broker, moved if logs_in else {})
+            fill = partial(
+                _fill_database, folder, manifest.broker, moved if logs_in else {}, reused
+            )
             step = "Database", size_of([folder / SNAPSHOT])
             destinations.append(_Destination(directory, old, fill, step))
         for saved, path in zip(manifest.logs, paths, strict=True):
@@ -135,6 +140,7 @@ def restore_backup(
             next = end if kept and end else saved.next
             logs.append(RestoredLog(saved.channel, str(path), kept, next))
             if not kept:
+                reused[saved.channel] = Reused(saved.next, None if has_moved else end)
                 files = [folder / e for e in manifest.files if e.startswith(f"{saved.folder}/")]
                 step = f"Log {saved.channel or saved.path}", size_of(files)
                 destinations.append(_Destination(path, old, partial(_fill_log, files), step))
@@ -210,14 +216,19 @@ def _in_the_way(path: Path, saved: SavedLog, end: int | None) -> DataUnavailable
     return DataUnavailable(f"{text}; or restore the logs elsewhere, with --logs.", path=str(path))
 
 
-def _fill_database(folder: Path, broker: str, moved: dict[str, str], staging: Path) -> None:
+def _fill_database(
+    folder: Path, broker: str, moved: dict[str, str], reused: dict[str, Reused], staging: Path
+) -> None:
     """`moved` are the new paths of logs, by their channels, on the machine of this broker."""
     restore_snapshot(folder / SNAPSHOT, staging)
-    if not moved:
-        return
     with closing(Database(staging / DATABASE)) as database:
-        changed = []
+        stamp = database.head.stamp
+        changed = [Record(("", RESTORED, ""), stamp, encode(0))]
         for record in database.records():
+            if record.key[1] == REUSED and record.key[0] in reused and record.value is not None:
+                old, new = decode(record.value, type=Reused), reused[record.key[0]]
+                end = None if old.end is None or new.end is None else max(old.end, new.end)
+                reused[record.key[0]] = Reused(min(old.first, new.first), end)
             if record.key[1] == CHANNEL and record.key[0] in moved and record.value is not None:
                 declared = decode(record.value, type=Declaration)
                 derived = declared.derivation
@@ -229,6 +240,7 @@ def _fill_database(folder: Path, broker: str, moved: dict[str, str], staging: Pa
                     derived = replace(derived, at=home, asked=home)
                 value = encode(replace(declared, derivation=replace(derived, log=log)))
                 changed.append(replace(record, value=value))
+        changed += [Record((log, REUSED, ""), stamp, encode(e)) for log, e in reused.items() if log]
         database.write(database.head, changed)
 
 

@@ -85,6 +85,8 @@ class Cause(StrEnum):
     INPUT_LOST = "input_lost"  # a recovered filter could not get the events again
     SPOOL_REPLACED = "spool_replaced"  # a copied or superseded spool sends its backlog again
     REPLAY_DIFFERS = "replay_differs"  # from the output of a log that a sink has written before
+    SOURCE_CHANGED = "source_changed"  # a source's input was removed or changed before its commit
+    RESTORED = "restored"  # the fabric has returned to a backup
     SINK_ENDED = "sink_ended"  # its source has continued for other consumers
     SWITCHED = "switched"  # the two channels of a switch do not meet at one event
     RETENTION = "retention"  # a log has dropped events since the time that was asked for

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 from activebroker.io.connector import Connector, Context
 from activebroker.records.block import Block
@@ -36,6 +36,12 @@ class Records:
     tombstones: Sequence[int] = ()  # the indices in the block of records that delete their keys
     retired: bool = False  # with `last`: no more are expected, so it ends in spite of `keep`
     throttled: bool = False  # the server may send nothing more until they are committed
+    barrier: bool = False  # later records are published only once these are committed
+    missed: bool = False  # records before them may be lost: the channel gets a gap
+    repeated: bool = False  # records from here on may have been published before: likewise
+    # Of a source that numbers records itself. From here on the numbers are "chosen" by what it has
+    # just found, so they may differ after a restore; or they have "changed" since an earlier start.
+    numbering: Literal["fixed", "chosen", "changed"] = "fixed"
 
 
 class Source(Connector, ABC):

@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 
 from activebroker.events import TypeDescription
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.letters import MOST_LETTERS, Letter
 from activebroker.protocol.specs import ConnectorSpec, Count, Request
 from activebroker.protocol.status import Activity, ConnectorStatus
@@ -70,6 +71,7 @@ class CommitSource(Request, frozen=True):
     failed: Count = 0
     letters: Annotated[tuple[Letter, ...], msgspec.Meta(max_length=MOST_LETTERS)] = ()
     outcome: Activity | None = None  # if the source has finished or failed
+    gaps: tuple[GapRecord, ...] = ()
 
     answer = int
 
@@ -99,6 +101,7 @@ class StartSource(Request, frozen=True):
     run: int  # tells this start from all others
     cursors: dict[str, Cursor]
     keep: bool = False
+    restore_era: int = 0  # see `Root.restore_era`
 
 
 class StopSource(Request, frozen=True):

@@ -31,6 +31,9 @@ class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
     suppliers: dict[str, int] = {}  # the streams of those that are open
     excused: tuple[str, ...] = ()  # see `TellSuppliers`
     repeats: bool = False  # the filter was recovered, and may not have had all retained events
+    # Only for a sink:
+    restore_era: int = 0  # see `Root.restore_era`
+    renumbered: bool = False  # see `is_renumbered`
 
 
 class Savepoint(msgspec.Struct, frozen=True):

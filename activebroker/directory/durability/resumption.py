@@ -11,6 +11,7 @@ import logging
 from collections import defaultdict
 
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, PROGRAM_RETURN_TIMEOUT
+from activebroker.directory.durability import rollback
 from activebroker.directory.durability.restoration import restore
 from activebroker.directory.engine import devices
 from activebroker.directory.engine.changes import Change, Together
@@ -61,6 +62,7 @@ class Resumption:
         """A majority has confirmed that the records are the newest."""
         self.began = self._context.now
         restored = restore(self._context)
+        rollback.resume(self._context)
         for channel, inlets in restored.items():
             if isinstance(channel, Root):
                 devices.restore(self._context, channel)

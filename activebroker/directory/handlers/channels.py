@@ -17,6 +17,7 @@ from activebroker.core.errors import (
     Unreachable,
     suggestion,
 )
+from activebroker.directory.durability import rollback
 from activebroker.directory.engine import bookmarks, device_filters, devices, source_holds
 from activebroker.directory.engine.announcements import announce, excuse
 from activebroker.directory.engine.changes import Attempt, Change
@@ -274,6 +275,7 @@ class Channels:
             raise
         warn_of_unspooled(self._context, channel, inlet)
         catch_up.subscribed(self._context, channel, inlet)
+        rollback.subscribed(self._context, channel, inlet)
         if isinstance(channel, Derived):
             absent_consumers.returned(self._context, channel, inlet)
         return channel.known_as

@@ -19,7 +19,7 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.encoding import encoded
 from activebroker.core.errors import ActiveBrokerError, Closed, InvalidOption, NameTaken
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, SOURCE_RESTART_TIMEOUT
-from activebroker.directory.engine import announcements, failure_reports, source_holds
+from activebroker.directory.engine import announcements, failure_reports, gaps, source_holds
 from activebroker.directory.engine.changes import Calls, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.supplier_notices import announce, upstream
@@ -215,6 +215,8 @@ class Sources:
                 self._records.delete(CURSOR, channel, name)
             else:
                 self._records.put(CURSOR, channel, name, encoded(cursor.begun(stream)))
+        for gap in body.gaps:
+            gaps.found(self._context, replace(gap, channel=channel))
         if body.failed:
             failed = Failed("", NOWHERE, NOWHERE, body.failed, body.letters)
             Ledger(self._records, channel).post([failed], {})
@@ -290,7 +292,13 @@ class Sources:
             for name, value in self._cursors(source).items()
         }
         order = StartSource(
-            source.channel.name, stored.spec, stored.type, run.id, cursors, stored.keep
+            source.channel.name,
+            stored.spec,
+            stored.type,
+            run.id,
+            cursors,
+            stored.keep,
+            source.channel.restore_era,
         )
         log.info("source %r starts at %r", source.name, member.name)
         # A sink must not have events of a stream whose number a restart would undo.

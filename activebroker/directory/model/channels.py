@@ -164,6 +164,7 @@ class Root(_Channel):
     # The subscribers, here and below, when the fabric restarted: each with the era in which it had
     # come, and where it began. A supplier that has been away since an earlier era never served it.
     before_restart: dict[str, tuple[int, Offsets]] = field(default_factory=dict)
+    restore_era: int = 0  # of the first start after a restore: lower streams are from before it
     # By supplier that has continued a stream, the last era in which it did; the latest is last.
     # Under "", that of all who are forgotten.
     returned: dict[str, int] = field(default_factory=dict)

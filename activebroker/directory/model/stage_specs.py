@@ -8,6 +8,7 @@ from activebroker.directory.model.roles import Log, Sink
 from activebroker.directory.model.streams import (
     announced_to,
     excused_from,
+    is_renumbered,
     reads_log,
     replay_varies,
 )
@@ -42,6 +43,8 @@ def stage_spec(
             repeats=made.recovery.repeats,
             logged=(made.merges or isinstance(made, Sink)) and reads_log(made),
             varies=isinstance(made, Sink) and replay_varies(made.parent),
+            restore_era=made.root.restore_era,
+            renumbered=isinstance(made, Sink) and is_renumbered(made.parent),
         ),
         stream=stage.stream,
         sequenced=began_sequenced(made),

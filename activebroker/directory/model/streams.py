@@ -101,6 +101,13 @@ def _below_logs(channel: Channel) -> Iterator[Derived]:
                 yield from _below_logs(source)
 
 
+def is_renumbered(channel: Channel) -> bool:
+    """Whether a window or pattern, here or above, gives its results their sequence numbers."""
+    return isinstance(channel, Derived) and (
+        bool(channel.own_stream) or any(map(is_renumbered, channel.sources))
+    )
+
+
 def reads_log(channel: Channel) -> bool:
     """Whether a channel's filter, or one above it, starts in the past of a log."""
     return isinstance(channel, Derived) and any(

@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any
 
-from activebroker.core.errors import Closed, DataUnavailable, DeadlineExceeded
+from activebroker.core.errors import Cause, Closed, DataUnavailable, DeadlineExceeded
 from activebroker.core.timeouts import REQUEST_TIMEOUT, STOPPED_FILTER_TIMEOUT
 from activebroker.io.driver.host import Host
 from activebroker.io.driver.partition import Partition
@@ -19,6 +19,7 @@ from activebroker.node.dataplane.stage.dead_letter_outbox import (
     Bucket,
 )
 from activebroker.node.inputs import SourceThrottled
+from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.letters import MOST_BYTES, MOST_LETTERS, Letter
 from activebroker.protocol.sources import CommitSource, Cursor, StartSource
 from activebroker.protocol.status import Activity
@@ -33,6 +34,7 @@ class _Round:
     positions: dict[str, Position] = field(default_factory=dict)  # for the source's server
     failed: int = 0
     letters: list[Letter] = field(default_factory=list)
+    gaps: list[GapRecord] = field(default_factory=list)
     outcome: Activity | None = None
     urgent: bool = False
     waits: list[Future[Any]] = field(default_factory=list)
@@ -66,6 +68,12 @@ class Committer:
         self._throttled.pop(partition.outlet, None)
         if records.throttled:
             self._throttled[partition.outlet] = self._host.now()
+
+    def gap(self, partition: Partition, first: int, repeated: bool) -> None:
+        """Report a gap with the position that passes it."""
+        about = partition.channel, Cause.SOURCE_CHANGED.value, partition.supplier
+        self._next.gaps.append(GapRecord(*about, first, repeated=repeated))
+        self._next.urgent = True
 
     def bad(self, count: int, letters: Callable[[int], Letter]) -> None:
         """Count bad records, and keep as many as a filter may."""
@@ -144,7 +152,9 @@ class Committer:
         self._number += 1
         names = self._order.spec.name, self._order.run, self._number
         bad = current.failed, tuple(current.letters)
-        current.request = CommitSource(*names, current.cursors, *bad, current.outcome)
+        current.request = CommitSource(
+            *names, current.cursors, *bad, current.outcome, tuple(current.gaps)
+        )
         self._await(current, [self._host.ask(current.request, REQUEST_TIMEOUT)])
 
     def _await(self, current: _Round, futures: list[Future[Any]]) -> None:

@@ -231,7 +231,10 @@ class Reader:
                 return
             for records in self._backlog.idle_first(found):
                 yield from self._supply(source, [records.partition])
+                yield from suppliers.renumber(records)
                 yield from self._publish(records, read_for)
+                if records.barrier:
+                    yield from suppliers.commit()
                 is_kept = self._order.keep and records.position is not None and not records.retired
                 if records.last and not is_kept:
                     yield from suppliers.end([records.partition])
@@ -302,6 +305,10 @@ class Reader:
 
     def _published(self, partition: Partition, numbered: Numbered, decoded: Decoded) -> None:
         records, so_far, bad = numbered.records, self._monitor.activity, len(decoded.bad)
+        if records.missed:
+            self._committer.gap(partition, partition.cursor.seq, repeated=False)
+        if records.repeated:
+            self._committer.gap(partition, partition.cursor.seq, repeated=True)
         partition.cursor = replace(partition.cursor, position=numbered.position, seq=numbered.after)
         partition.lag = records.lag
         self._committer.published(records, partition)

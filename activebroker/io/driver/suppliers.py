@@ -20,6 +20,7 @@ from activebroker.core.timeouts import REQUEST_TIMEOUT
 from activebroker.io.driver.committer import Committer
 from activebroker.io.driver.host import Host, Steps
 from activebroker.io.driver.partition import Demand, Partition
+from activebroker.io.source import Records
 from activebroker.protocol.requests import CloseSupplier, OpenSupplier
 from activebroker.protocol.sources import NEW, Cursor, StartSource
 from activebroker.protocol.status import Activity
@@ -76,6 +77,17 @@ class Suppliers:
             opened.add_done_callback(partial(self._opened, partition))
             yield from self._await([opened])
             yield from self._until(partial(_is_seen, partition))
+
+    def renumber(self, records: Records) -> Steps[None]:
+        """Begin a new stream if subscribers may have other records under the numbers of these."""
+        name = records.partition
+        if records.numbering == "fixed" or (cursor := self.partitions[name].cursor).stream is None:
+            return
+        if records.numbering == "changed" or cursor.stream < self._order.restore_era:
+            yield from self.commit()
+            yield from self.close([name])
+            yield from self.commit({name: replace(cursor, stream=NEW)})
+            yield from self.open([name], repeats=True)
 
     def _opened(self, partition: Partition, opened: Future[int]) -> None:
         if opened.exception() is None:

@@ -276,7 +276,7 @@ class Follower(Feed):
         return None
 
     def _leave(self, track: Track, view: View, to: File | None) -> None:
-        file = track.current
+        file, missed = track.current, True
         if to is not None and to not in track.files and _is_blind(track, view):
             log.warning(
                 "%r was truncated, removed or moved away while the source was stopped or waited "
@@ -292,10 +292,14 @@ class Follower(Feed):
                 shown(named(file.cursor.name)),
                 file.cursor.offset,
             )
+        else:
+            missed = False
         if to is None:
             for each in self._tracks.pop(track.partition).files:
                 self._forget(each)
-            self._notices.append(Records(track.partition, NO_RECORDS, None, track.seq, last=True))
+            self._notices.append(
+                Records(track.partition, NO_RECORDS, None, track.seq, last=True, missed=missed)
+            )
             return
         if to not in track.files:
             self._inherit(file.cursor, to)
@@ -304,7 +308,11 @@ class Follower(Feed):
         track.current, track.seq, track.waits_until = to, track.seq + JUMP, None
         track.is_committed = track.is_leaving = track.is_final = track.is_drained = False
         self._trim(track, view)
-        self._announce(track)
+        # A filter that counts its output may have had more of a lost file before a crash.
+        given = track.partition, NO_RECORDS, track.position(), track.seq
+        self._notices.append(
+            Records(*given, urgent=True, missed=missed, numbering="changed" if missed else "chosen")
+        )
 
     def _inherit(self, earlier: Cursor, file: File) -> None:
         """The writer of a CSV file may not repeat its header after a rotation."""
@@ -383,11 +391,10 @@ class Follower(Feed):
             is_committed=is_only,
         )
         self._tracks[partition] = track
-        self._announce(track, is_retired=is_retired)
-
-    def _announce(self, track: Track, is_retired: bool = False) -> None:
         given = track.partition, NO_RECORDS, track.position(), track.seq
-        self._notices.append(Records(*given, last=is_retired, urgent=True, retired=is_retired))
+        self._notices.append(
+            Records(*given, last=is_retired, urgent=True, retired=is_retired, barrier=is_only)
+        )
 
 
 def _later(track: Track, view: View) -> list[str]:

@@ -49,6 +49,14 @@ class Summary(msgspec.Struct, frozen=True):
     ctime: int = 0  # ns, the latest
 
 
+class Plan(msgspec.Struct, frozen=True):
+    """The files that are yet to be read to their ends: see `plans.py`."""
+
+    count: int
+    digest: int  # of their names, sizes and first bytes
+    size: int  # of the last one
+
+
 class InOrder(msgspec.Struct, frozen=True):
     """The position of a source that does not follow."""
 
@@ -57,6 +65,7 @@ class InOrder(msgspec.Struct, frozen=True):
     earlier: Summary | None = None
     ended: bool = False
     rotated: bool = False  # the order of its files is `oldest_first`
+    plan: Plan | msgspec.UnsetType = msgspec.UNSET
 
 
 class Followed(msgspec.Struct, frozen=True):

@@ -7,17 +7,29 @@ import os
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import xxhash
+from msgspec import UNSET
 
 from activebroker.core.cores import usable_cores
 from activebroker.core.errors import ConnectorFailed, suggestion
 from activebroker.io.files import positions
-from activebroker.io.files.identity import reader_of
+from activebroker.io.files.identity import is_file_of, reader_of
 from activebroker.io.files.listing import Listing, entries, order, shown, status
+from activebroker.io.files.plans import Planned
 from activebroker.io.files.positions import Cursor, InOrder, Summary, named, stored
-from activebroker.io.files.reader import CHUNK, Demand, Feed, Options, Piece, Reader, Replaced
+from activebroker.io.files.reader import (
+    CHUNK,
+    NO_RECORDS,
+    Demand,
+    Feed,
+    Options,
+    Piece,
+    Reader,
+    Replaced,
+)
 from activebroker.io.files.rotation import has_rotations, oldest_first
 from activebroker.io.files.text_reader import TextReader
 from activebroker.io.source import Position, Records
@@ -59,6 +71,39 @@ class FileSequence(Feed):
         self._reader: Reader | None = None
         self._ahead: deque[Records] = deque()
         self._most_ahead = min(usable_cores() - 1, MOST_AHEAD)
+        sizes = {name: self._files[name].st_size for name in self._due if not self._is_read(name)}
+        self._planned = Planned(listing.root, sizes)
+        self._has_ended = at.ended
+        self._may_repeat = at.plan is not UNSET  # an earlier start may have come further
+        self._is_planned = bool(sizes)
+        self._opening = self._announce(at)
+
+    def _announce(self, at: InOrder) -> list[Records]:
+        """The position with the plan, unless that is committed already."""
+        if (self._planned.rest or UNSET) == at.plan:
+            return []
+        progress = 1 - self._left / max(1, self._total)
+        notice = Records(
+            "", NO_RECORDS, self._position(), self._seq, progress=progress, barrier=True
+        )
+        if at.plan is not UNSET and not self._planned.continues(at.plan):
+            self._may_repeat = False
+            return [replace(notice, numbering="changed", missed=True, repeated=bool(self._due))]
+        has_grown = self._listing.path.is_file() and all(map(self._is_known, self._due))
+        return [notice if has_grown else replace(notice, numbering="chosen")]
+
+    def _position(self) -> Position:
+        cursors = list(self._cursors.values())
+        plan = (self._is_planned and self._planned.rest) or UNSET
+        at = InOrder(self._seq, cursors, self._earlier, self._has_ended, self._is_rotated, plan)
+        return positions.dump(at)
+
+    def _is_known(self, name: str) -> bool:
+        return name in self._cursors and is_file_of(self._listing.root / name, self._cursors[name])
+
+    def _is_read(self, name: str) -> bool:
+        """Whether a file was only touched or copied since it was read to its end."""
+        return self._is_known(name) and self._cursors[name].size == self._files[name].st_size
 
     def read(self, demand: Demand, timeout: float) -> Sequence[Records] | None:
         if found := [self._ahead.popleft()] if self._ahead else self._next(demand):
@@ -66,7 +111,8 @@ class FileSequence(Feed):
                 self._read_ahead(demand, found[-1].block)
             except (ConnectorFailed, OSError) as error:
                 self._failure = error
-        return found
+        opening, self._opening = self._opening, []
+        return [*opening, *(found or ())] or None
 
     def _read_ahead(self, demand: Demand, last: Block) -> None:
         """While a byte search rules out most lines, let other cores search the next blocks. These
@@ -85,7 +131,10 @@ class FileSequence(Feed):
 
     def _next(self, demand: Demand) -> Sequence[Records] | None:
         if self._failure is not None:
-            raise self._failure
+            if self._opening or self._may_repeat or not self._is_planned:
+                raise self._failure
+            self._is_planned = False  # nothing later was published, so a repair is no gap
+            return [Records("", NO_RECORDS, self._position(), self._seq)]
         if not self._due:
             return None
         found: list[Records] = []
@@ -95,9 +144,7 @@ class FileSequence(Feed):
                 piece = self._piece(self._due[0], demand)
             except (ConnectorFailed, OSError) as error:
                 self._failure = error
-                if not found:
-                    raise
-                break
+                return found or self._next(demand)
             size += piece.size
             found.append(self._records(piece))
         return found
@@ -143,16 +190,16 @@ class FileSequence(Feed):
             self._by_name.remove(self._due.popleft())
             self._left -= size
             self._sum_up(name)
-        cursors = list(self._cursors.values())
-        at = InOrder(self._seq, cursors, self._earlier, not self._due, self._is_rotated)
+            self._planned.done(name)
+        self._has_ended = not self._due
         return Records(
             "",
             piece.block,
-            positions.dump(at),
+            self._position(),
             first,
             origin=shown(name),
             complete=not piece.skipped,
-            last=at.ended,
+            last=self._has_ended,
             progress=1 - left / max(1, self._total),
         )
 

@@ -11,6 +11,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
+from dataclasses import replace
 from io import FileIO
 from typing import Annotated, cast
 
@@ -67,6 +68,7 @@ class ObjectSource(MeasurableSource, ColumnarSource):
         self._connect()
         self._listing: Iterator[bool] | None = self._list()
         self._listed_at = 0.0
+        self._may_repeat = bool(self._ledger.at.plan)  # an earlier start may have come further
         self._awaited: Position = None  # has a plan that is not known to be committed
         self._measured: Future[Collection[str]] | None = None
         next(self._listing, None)  # for `add_source` to raise if the keys or the path are wrong
@@ -101,12 +103,24 @@ class ObjectSource(MeasurableSource, ColumnarSource):
             time.sleep(min(timeout, 0.005))
             return []
         elif ledger.at.plan:
-            return [self._records()]
-        if ledger.due and not ledger.at.plan:
+            if (records := self._records()).missed and self._may_repeat:
+                self._may_repeat = False  # filters that count their output need a new stream
+                return [replace(records, numbering="changed", repeated=bool(ledger.at.plan))]
+            return [records]
+        if is_new := bool(ledger.due and not ledger.at.plan):
             ledger.plan()
+            self._may_repeat = False
         if ledger.at.plan:
             self._awaited = ledger.position()
-            return [Records("", NO_RECORDS, self._awaited, urgent=True)]
+            return [
+                Records(
+                    "",
+                    NO_RECORDS,
+                    self._awaited,
+                    urgent=True,
+                    numbering="chosen" if is_new else "fixed",
+                )
+            ]
         if not options.follow:
             return None
         pause = min(options.poll, 1) if self._measured else options.poll
@@ -158,11 +172,12 @@ class ObjectSource(MeasurableSource, ColumnarSource):
     def _records(self) -> Records:
         ledger, at, first = self._ledger, self._ledger.at, self._ledger.at.seq
         piece, origin, part = Piece(NO_RECORDS, 0, True), "", 0.0
+        missed = True
         if at.plan[:ID] in ledger.listed:
             ahead = map(ledger.listed.get, ids(at.plan[: ID * REQUESTS]))
             origin = (file := self._fetch(list(filter(None, ahead)))).name
             try:
-                piece = self._piece(file)
+                piece, missed = self._piece(file), False
             except (FileNotFoundError, FileExistsError):
                 text = f"{origin} was replaced or deleted before it was read to its end."
                 if not self._options.follow:
@@ -178,7 +193,9 @@ class ObjectSource(MeasurableSource, ColumnarSource):
         left = (len(at.plan) // ID + len(ledger.due) - part) / max(1, len(ledger.listed))
         progress = None if self._options.follow else max(0, 1 - left)
         place = "", piece.block, ledger.position(), first
-        return Records(*place, origin=origin, complete=not piece.skipped, progress=progress)
+        return Records(
+            *place, origin=origin, complete=not piece.skipped, progress=progress, missed=missed
+        )
 
     def _piece(self, file: ObjectFile) -> Piece:
         try:

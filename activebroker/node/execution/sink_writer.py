@@ -6,7 +6,7 @@ comes before the mark of an earlier place is dropped.
 
 Without data directories, a filter that reads a log counts its output anew after a restart, and may
 make less of it. So below such a filter a mark also says how far the events' headers had come, and
-nothing from the first later event on is dropped.
+nothing from the first later event on is dropped. The same holds after a restore from a backup.
 """
 
 from __future__ import annotations
@@ -81,6 +81,7 @@ class SinkWriter:
         self._had: Offsets = {}  # by the marks of earlier places
         self._seqs: Offsets = {}  # as in a mark, of all commits
         self._awaited: set[str] = set()  # streams whose replay has yet to come to its `_seqs`
+        self._undone: set[str] = set()  # streams whose `_had` is from before a restore
         self._has_warned = self._has_told = False
         self._differs = False  # until the next result says so
         self._saved: Offsets = dict(spec.checkpoint.inputs) if spec.checkpoint else {}
@@ -116,7 +117,7 @@ class SinkWriter:
         if self._has_told or not self._is_open:
             return None
         self._has_told = True
-        return dict(self._had)
+        return {name: at for name, at in self._had.items() if name not in self._undone}
 
     def commit(self) -> None:
         if self._pending:
@@ -160,13 +161,15 @@ class SinkWriter:
             if mark.writer < self._spec.stream:
                 saved = self._saved
                 new = {n: at for n, at in mark.offsets.items() if at > saved.get(n, NOWHERE)}
-                known = {n: at for n, at in new.items() if self._means_the_same(mark, at)}
+                known = {n: at for n, at in new.items() if self._means_the_same(mark, n)}
+                if mark.writer < self._spec.input.restore_era:
+                    self._undone = set(known)
                 self._had = later(self._had, known)
                 seqs = {n: at for n, at in mark.seqs.items() if n in known or n not in new}
                 if not (self._is_of_this_fabric(mark) or self._seqs or saved):
                     self._awaited = set(seqs)
                 self._seqs = later(self._seqs, seqs)
-                if self._spec.input.logged and len(known) < len(new):
+                if self._may_replay and len(known) < len(new):
                     self._warn("may make other output than before. All of it is written again")
             elif mark.number > self._commits:  # a commit has succeeded without an answer
                 self._committed()
@@ -179,13 +182,19 @@ class SinkWriter:
                         self.target.done(-1, 1)
         self._is_open = True
 
-    def _means_the_same(self, mark: Mark, at: Offset) -> bool:
+    def _means_the_same(self, mark: Mark, name: str) -> bool:
         """Whether an offset of a mark still stands for the same event. A restart without data
         directories lets filters count from 0, in streams that their suppliers continue."""
-        spec = self._spec
+        spec, at = self._spec, mark.offsets[name]
+        if mark.writer < spec.input.restore_era:  # only suppliers' sequence numbers still hold
+            is_told = self._is_seq(at) or name in mark.seqs or is_numbered(at)
+            return is_told and not spec.input.renumbered
         is_same_fabric = self._is_of_this_fabric(mark)
         is_repeated = (spec.input.logged and not spec.input.varies) or is_numbered(at)
-        return is_same_fabric or is_repeated or (spec.input.sequenced and at[1] < COUNTED)
+        return is_same_fabric or is_repeated or self._is_seq(at)
+
+    def _is_seq(self, at: Offset) -> bool:
+        return self._spec.input.sequenced and at[1] < COUNTED
 
     def _is_of_this_fabric(self, mark: Mark) -> bool:
         return self._spec.durable or mark.writer > self._spec.stream - self._spec.id
@@ -197,11 +206,13 @@ class SinkWriter:
         name, chunk = span[0], Chunk(batch, upto=span[1])
         old, new = split(chunk, had, self._spec.input.sequenced)
         stream, highest = self._seqs.get(name, NOWHERE)
-        if old is not None and name in self._seqs and stream == chunk.upto[0]:
+        may_differ = not self._spec.durable or stream < self._spec.input.restore_era
+        if may_differ and old is not None and name in self._seqs and stream == chunk.upto[0]:
             if (is_later := old.batch.seqs > highest).any():
                 self._warn("has made less output than before. The sink continues with new events")
                 first = int(is_later.argmax())
-                self._had[name] = stream, int(chunk.rows[first])
+                counts = batch.seqs if self._is_seq(chunk.upto) else chunk.rows
+                self._had[name], self._has_told = (stream, int(counts[first])), False
                 self._awaited.discard(name)
                 return batch.slice(first, len(batch) - first)
             if highest in old.batch.seqs:
@@ -211,7 +222,7 @@ class SinkWriter:
         return None if new is None else new.batch
 
     def _warn(self, what: str) -> None:
-        if not self._has_warned:
+        if not (self._has_warned or self._spec.durable):  # a restore has its own gap
             self._has_warned = self._differs = True
             log.warning(
                 "sink %r: a filter above it reads its log again after a restart, and %s. To "
@@ -247,8 +258,8 @@ class SinkWriter:
 
     def _pending_seqs(self) -> Offsets:
         seqs: Offsets = {}
-        for batch, span in self._pending if self._may_replay else ():
-            if span is not None and len(batch):
+        for batch, span in self._pending if self._may_replay or self._spec.durable else ():
+            if span is not None and len(batch) and (self._may_replay or not self._is_seq(span[1])):
                 name, (stream, _) = span
                 so_far = seqs.get(name) or self._seqs.get(name, NOWHERE)
                 seqs[name] = max(so_far, (stream, int(batch.seqs.max())))

@@ -1,0 +1,42 @@
+"""A fabric that is restored from a backup.
+
+The old fabric may have continued after the backup, so sinks and programs may know offsets and log
+positions that now stand for other events.
+"""
+
+from __future__ import annotations
+
+from msgspec.msgpack import encode
+
+from activebroker.core.decoding import decode
+from activebroker.core.errors import Cause
+from activebroker.directory.engine import gaps
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Channel, Inlet
+from activebroker.directory.persistence.format import RESTORED, REUSED, Reused
+from activebroker.protocol.gaps import GapNotice, GapRecord
+
+
+def resume(context: Context) -> None:
+    """Note the era of the last restore, and report gaps if this is the first start after it."""
+    if (value := context.records.of(RESTORED, "").get("")) is None:
+        return
+    era = decode(value, type=int)
+    context.records.put(RESTORED, "", "", encode(era or context.graph.era))
+    for root in context.graph.roots:
+        root.restore_era = era or context.graph.era
+        for repeated in () if era else (False, True):
+            gaps.report(context, root, Cause.RESTORED, repeated=repeated)
+
+
+def subscribed(context: Context, channel: Channel, inlet: Inlet) -> None:
+    """Report a gap to a subscription that begins at a position which the old log may have had."""
+    value = context.records.of(REUSED, channel.name).get("")
+    if value is None or inlet.log is None or (position := inlet.log.position) is None:
+        return
+    reused = decode(value, type=Reused)
+    if reused.first < position and (reused.end is None or position <= reused.end):
+        cause = Cause.RESTORED.value
+        gap = GapRecord(channel.name, cause, consumer=inlet.node, time=context.time)
+        shown = gaps.shown(context, gap, channel, inlet.node)
+        context.tell(inlet.node, GapNotice(shown, (inlet.id,)))
