@@ -207,6 +207,20 @@ def test_records_keep_their_numbers_whatever_changes_during_a_crash(s3, caplog, 
         read(s3.url(""), first.positions[0])
 
 
+def test_an_object_that_is_deleted_unread_is_a_gap(s3):
+    for n, key in enumerate("ab"):
+        s3.store.put(key, lines([n]))
+    with reading(s3.url("")) as first:
+        first.take()
+    s3.store.delete("a")
+    told = []
+    with reading(s3.url(""), first.positions[0]) as second:
+        while (found := second.source.read(0)) is not None:
+            told += [(each.numbering, each.repeated) for each in found if each.missed]
+            second.source.commit({"": each.position for each in found})
+    assert told == [("changed", True)]
+
+
 def test_nothing_is_read_before_its_plan_is_committed(s3):
     s3.store.put("a", lines([0]))
     with reading(s3.url("")) as reader:

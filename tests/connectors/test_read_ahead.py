@@ -48,6 +48,8 @@ def checked(path, predicates, position=None, seq=0):
                 break
             for records in found:
                 assert records.seqs == seq and records.complete
+                if not len(records.block):  # only the plan has changed
+                    continue
                 decoded = records.block.decode(reading.type, wanted)
                 numbers = range(seq, seq := seq + len(records.block))
                 expected = [n for n in numbers if n % WANTED[wanted] == 0]

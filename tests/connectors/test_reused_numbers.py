@@ -108,6 +108,12 @@ def test_a_source_knows_whether_its_plan_still_holds(change, differs):
     assert (first.numbering == "changed", first.missed) == (differs, differs)
 
 
+def test_a_stored_plan_still_holds():
+    stored = Path(__file__).with_name("stored") / "file_plan_1.json"
+    reading = read("in", json.loads(stored.read_text()))
+    assert reading.numbers == [0, 1] and {each.numbering for each in reading.records} == {"fixed"}
+
+
 def test_the_repair_of_a_faulty_file_is_no_gap():
     B.write_bytes(b"PK\x03\x04")
     with Reading("in") as reading, pytest.raises(ConnectorFailed):
