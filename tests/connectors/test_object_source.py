@@ -217,7 +217,7 @@ def test_an_object_that_is_deleted_unread_is_a_gap(s3):
     with reading(s3.url(""), first.positions[0]) as second:
         while (found := second.source.read(0)) is not None:
             told += [(each.numbering, each.repeated) for each in found if each.missed]
-            second.source.commit({"": each.position for each in found})
+            second.source.commit({each.partition: each.position for each in found})
     assert told == [("changed", True)]
 
 
