@@ -39,7 +39,7 @@ def supplier_returned(
             losses.append(Loss(child.name, had[1], retained=(stream, body.seq)))
     yield from _report_losses(context, root, name, losses, begins)
     if body.spool and stream == body.stream:
-        begins = stream, body.seq + body.backlog
+        begins = stream, (body.seq or 0) + body.backlog
     for step in [each for each in context.graph.below(root) if name in each.recovery.unbegun]:
         first = step.recovery.unbegun.pop(name)
         if begins != NOWHERE:
