@@ -126,7 +126,8 @@ class Aligner:
 
     def end(self, name: str, is_forwarded: bool) -> None:
         """A supplier's stream is complete. An end that `is_forwarded` follows all its events."""
-        if (guard := self.merge.guard) and guard.fast.pop(name, None):
+        if (guard := self.merge.guard) and name in guard.fast:
+            del guard.fast[name]
             self.merge.wake(name)
         supplier = self._supplier(name)
         seen = [each for each in (supplier.newest, supplier.suspect) if each is not None]
