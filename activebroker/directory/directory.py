@@ -511,8 +511,8 @@ class Directory:
                 dead_letters.confirm(self.context, source, body.receipt)
             case GapFound(gap):
                 gaps.found(self.context, gap)
-            case OutletDrained(outlet, stopped):
-                self._teardown.drained(outlet, stopped)
+            case OutletDrained(outlet, stopped, seq, has_end):
+                self._teardown.drained(outlet, stopped, seq, has_end)
             case FlowRefused(node, flow, outlet):
                 if node in self.members:
                     self.context.tell(node, FlowDropped(flow, outlet))

@@ -69,6 +69,11 @@ class LostOutput:
             in_hand = unfinished[: len(unfinished) - len(stage.inbox.items)]
             self._note_items(stage, [*in_hand, *stage.output.unsent])
             self._note_items(stage, () if is_resumed else stage.waiting())
+            if stage.tables.refs and stage.spec.input.derived:  # see `Legacy.unfiltered`
+                oldest = {(e.batch.supplier, e.upto[0]): e.batch for e in reversed(stage.waiting())}
+                for stream, batch in oldest.items():
+                    waiting = Loss(channel, max(0, int(batch.seqs.min())), unfiltered=True)
+                    found.setdefault(stream, []).append(waiting)
             for name, at in outlet.offsets.items() if id in self._severed else ():
                 if (then := self._severed[id].get(name, NOWHERE)) < at:
                     is_seq = outlet.by_seq and then[0] == at[0] and then[1] < COUNTED

@@ -70,6 +70,7 @@ from activebroker.protocol.orders import (
     ClosingNotice,
     CopyAhead,
     Deploy,
+    EndStreams,
     FilterNotice,
     FinishFlow,
     ForgetSaved,
@@ -297,6 +298,10 @@ class Orders:
                 if (stage := self._plane.stages.get(stage_id)) is not None:
                     stage.epochs[supplier] = at
                     stage.outlet.earlier_output[supplier] = order.reached
+            case EndStreams(stage_id, ends):
+                if (stage := self._plane.stages.get(stage_id)) is not None:
+                    stage.end_streams(ends)
+                    self._plane.touch(stage_id)
             case SetHorizon(stage_id, horizon):
                 if (stage := self._plane.stages.get(stage_id)) and stage.hooks:
                     stage.hooks.horizon = horizon

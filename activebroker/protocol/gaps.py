@@ -56,6 +56,7 @@ class Loss(msgspec.Struct, frozen=True):
     of_state: bool = False
     retained: Offset | None = None
     repeated: bool = False  # the filter has forgotten a numbered batch, and gets it again
+    unfiltered: bool = False  # the process has this input, for a filter that returns to it
 
 
 class ReportLosses(Request, frozen=True):

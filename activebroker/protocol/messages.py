@@ -184,6 +184,8 @@ class OutletDrained(Message, frozen=True):
 
     outlet: int
     stopped: bool = False  # an error stopped its filter, and all subscribers know
+    seq: Count | None = None  # of a supplier: the sequence number after its last event
+    has_end: bool = False  # its stream is complete
 
 
 class FlowRefused(Message, frozen=True):

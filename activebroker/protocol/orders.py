@@ -237,6 +237,13 @@ class SkipEvents(Request, frozen=True):
     upto: Offsets
 
 
+class EndStreams(Request, frozen=True):
+    """Give a stage, before any other input, the ends of streams that it has missed."""
+
+    stage: int
+    ends: Offsets
+
+
 class BeginEpoch(Request, frozen=True):
     """No earlier place of a stage has seen a supplier's events from this stream and number on."""
 
@@ -499,6 +506,7 @@ Order = (
     | SkipEvents
     | SetHorizon
     | BeginEpoch
+    | EndStreams
     | TellSuppliers
     | TellIdle
     | ReportBehind

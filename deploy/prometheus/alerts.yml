@@ -96,6 +96,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Retention has dropped events that group {{ $labels.group }} has not committed.
+      - alert: ActivebrokerGapReported
+        # The series begins with a channel's first gap, which increase() would miss.
+        expr: >-
+          max by (job, channel) (activebroker_gaps) unless
+          max by (job, channel) (activebroker_gaps)
+          == max by (job, channel) (activebroker_gaps offset 10m)
+        labels: {severity: critical}
+        annotations:
+          summary: Events of {{ $labels.channel }} may be missing or repeated. See activebroker status.
       - alert: ActivebrokerConnectorFailing
         expr: max by (job, connector) (activebroker_connector_state{state=~"failed|retrying"}) == 1
         for: 5m

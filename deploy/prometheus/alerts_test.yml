@@ -124,6 +124,12 @@ tests:
         values: 0+1000x30
       - series: 'activebroker_group_dropped_events{channel="c", group="g"}'
         values: 0x29 8
+      - series: 'activebroker_gaps{channel="first"}'
+        values: _x25 1x5
+      - series: 'activebroker_gaps{channel="further"}'
+        values: 1x25 2x4
+      - series: 'activebroker_gaps{channel="old"}'
+        values: 3x30
       - series: 'activebroker_connector_state{connector="k", state="retrying"}'
         values: 1x30
       - series: 'activebroker_moves_total{outcome="rolled back"}'
@@ -146,5 +152,6 @@ tests:
           - {labels: '{alertname="ActivebrokerLogFailing"}', value: 1}
           - {labels: '{alertname="ActivebrokerGroupFallsBehind"}', value: 1}
           - {labels: '{alertname="ActivebrokerGroupLostEvents"}', value: 1}
+          - {labels: '{alertname="ActivebrokerGapReported"}', value: 2}
           - {labels: '{alertname="ActivebrokerConnectorFailing"}', value: 1}
           - {labels: '{alertname="ActivebrokerMoveFailed"}', value: 1}

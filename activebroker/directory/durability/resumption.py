@@ -13,7 +13,7 @@ from collections import defaultdict
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, PROGRAM_RETURN_TIMEOUT
 from activebroker.directory.durability import rollback
 from activebroker.directory.durability.restoration import restore
-from activebroker.directory.engine import devices
+from activebroker.directory.engine import devices, stream_records
 from activebroker.directory.engine.changes import Change, Together
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
@@ -65,6 +65,7 @@ class Resumption:
         rollback.resume(self._context)
         for channel, inlets in restored.items():
             if isinstance(channel, Root):
+                stream_records.restore(self._context, channel)
                 devices.restore(self._context, channel)
                 self._routing.adopt(channel, channel.routing)
                 self._routing.resuming.add(channel.name)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_FORMER_MEMBERS
 from activebroker.core.timeouts import LOST_AFTER, SUSPICION_LEAD
-from activebroker.directory.engine import gaps
+from activebroker.directory.engine import gaps, stream_records
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.pushdown import Pushdown
@@ -92,11 +92,11 @@ def subscribed(
         begins = {}
     elif bookmark.heard and _is_unknown(context, channel, inlet, bookmark):
         gaps.report(context, channel, Cause.CONSUMER_AWAY, only=inlet)
-    elif bookmark.heard and (missed := _missed(channel, position, begins)):
+    elif bookmark.heard and (missed := _missed(context, channel, inlet, position, begins)):
         logs = (e for e in context.graph.children(channel) if isinstance(e, Log) and not e.closed)
         log = next(logs, None) if inlet.log is None else None
         if log is not None and (info := (yield from _stored(context, pushdown, log, missed))):
-            logged, missed = _divide(log, info, bookmark, missed)
+            logged, missed = _divide(context, log, info, bookmark, missed)
             for outlet in log.outlets.values() if logged else ():
                 had = {name: after for name, (after, _) in logged.items()}
                 upto = {name: last for name, (_, last) in logged.items()}
@@ -112,7 +112,9 @@ def subscribed(
         gaps.report(context, channel, Cause.CONSUMER_AWAY, only=inlet)
     offsets = later(bookmark.offsets, begins)
     position.bookmark = replace(bookmark, offsets=offsets if bookmark.heard else {})
-    otherwise = gaps.visible_to(context, _gaps(channel, inlet, logged), channel, inlet.node)
+    otherwise = gaps.visible_to(
+        context, _gaps(context, channel, inlet, logged), channel, inlet.node
+    )
     number = context.graph.new_number()
     context.tell(inlet.node, SubscriptionBegan(inlet.id, number, offsets, catch_up, (*otherwise,)))
     if catch_up is not None:
@@ -125,6 +127,7 @@ def subscribed(
 def supplier_ended(context: Context, root: Root, own: Outlet) -> None:
     """Record the end of a supplier for absent subscriptions, and tell the present ones."""
     number = _note(context, root, own.supplier or "", own.stream)
+    stream_records.closed(context, root, own)
     nodes: dict[str, list[int]] = {}
     for channel in context.graph.subtree(root) if "" in root.ends else ():
         for inlet in channel.inlets.values() if _depends_on_ends(channel) else ():
@@ -142,10 +145,11 @@ def report_closed(context: Context, root: Root, inlet: Inlet, bookmark: Bookmark
 
 
 def subscription_lost(context: Context, channel: Channel, inlet: Inlet) -> None:
-    """A restart would end suppliers without a record, so record the absence itself."""
+    """Record the absence, and the suppliers that a restart would end without a trace."""
     if inlet.position is not None and context.records.durable:
         _store_ends(context, root := _first_root(channel))
         _note(context, root, _absence(inlet), 0)
+        stream_records.track(context, root)
 
 
 def supplier_returned(context: Context, root: Root, name: str, seq: int, idle: float) -> None:
@@ -185,6 +189,7 @@ def _note(context: Context, root: Root, name: str, stream: int) -> int:
         oldest = next(filter(None, root.ends))
         root.ends[""] = root.ends.pop(oldest)[0], 0
         context.recorder.end(root, oldest)
+        stream_records.forget(context, root, oldest)
         context.recorder.end(root, "")
     return number
 
@@ -227,22 +232,51 @@ def _is_unknown(context: Context, channel: Channel, inlet: Inlet, bookmark: Book
     """Whether the subscription may have missed events of any supplier."""
     is_forgotten = _depends_on_ends(channel) and (
         bookmark.heard < channel.root.ends.get("", NOWHERE)[0]
-        or _was_lost_earlier(context, channel, inlet, bookmark)
+        or _interrupted(context, channel, inlet, bookmark) is None
     )
     return bookmark.in_doubt or is_forgotten or isinstance(channel, Log)
 
 
-def _missed(channel: Channel, position: Position, begins: Offsets) -> Ranges:
+def _interrupted(
+    context: Context, channel: Channel, inlet: Inlet, bookmark: Bookmark
+) -> list[tuple[str, int]] | None:
+    """The streams that restarts have ended during a subscription's absence, if they are known."""
+    if not _was_lost_earlier(context, channel, inlet, bookmark):
+        return []
+    is_recorded = bookmark.heard < channel.root.ends.get(_absence(inlet), NOWHERE)[0]
+    return (
+        stream_records.interrupted(context, channel.root, bookmark.heard) if is_recorded else None
+    )
+
+
+def _missed(
+    context: Context, channel: Channel, inlet: Inlet, position: Position, begins: Offsets
+) -> Ranges:
     bookmark, upto = position.bookmark, dict(begins)
-    for name, (number, stream) in channel.root.ends.items() if _depends_on_ends(channel) else ():
-        is_missed = bookmark.heard < number < position.number or name in bookmark.unfinished
+    if not _depends_on_ends(channel):
+        return _beyond(channel, bookmark.offsets, upto)
+    ended = [
+        (name, stream)
+        for name, (number, stream) in channel.root.ends.items()
+        if stream and (bookmark.heard < number < position.number or name in bookmark.unfinished)
+    ]
+    streams: dict[str, int] = {}
+    for name, stream in sorted([*ended, *(_interrupted(context, channel, inlet, bookmark) or ())]):
         at = begins.get(name, NOWHERE)
-        is_known = (
-            isinstance(channel, Root) or name in channel.root.complete or _is_open(channel, name)
-        )
-        if stream and is_missed and not (at[0] == stream and is_known):
+        is_known = isinstance(channel, Root) or _is_complete(context, channel, name, stream)
+        if not (at[0] == stream and (is_known or _is_open(channel, name))):
             upto[name] = max(at if at[1] else NOWHERE, (stream, END))
-    return _beyond(channel, bookmark.offsets, upto)
+        streams.setdefault(name, stream)
+    had = dict(bookmark.offsets)
+    for name, first in streams.items():
+        if 0 < bookmark.began < upto[name][0] and first < upto[name][0]:
+            had.setdefault(name, (bookmark.began, 0))  # the range spans several streams
+    return _beyond(channel, had, upto)
+
+
+def _is_complete(context: Context, channel: Channel, supplier: str, stream: int) -> bool:
+    length = stream_records.length(context, channel.root, supplier, stream)
+    return supplier in channel.root.complete or (length is not None and length[2])
 
 
 def _is_open(channel: Channel, supplier: str) -> bool:
@@ -280,7 +314,9 @@ def _stored(
     return info
 
 
-def _divide(log: Log, info: LogInfo, bookmark: Bookmark, missed: Ranges) -> tuple[Ranges, Ranges]:
+def _divide(
+    context: Context, log: Log, info: LogInfo, bookmark: Bookmark, missed: Ranges
+) -> tuple[Ranges, Ranges]:
     """The ranges that a log has, and the others."""
     channel, logged, lacking = log.parent, Ranges(), Ranges()
     draining = {each.supplier for each in channel.left.values()}
@@ -294,7 +330,8 @@ def _divide(log: Log, info: LogInfo, bookmark: Bookmark, missed: Ranges) -> tupl
                 continue
             after = bookmark.began, 0  # earlier streams of the name were not for it
         stored = min(upto, info.offsets.get(name, NOWHERE))
-        if upto[1] == END and isinstance(channel, Derived) and name not in channel.root.complete:
+        is_complete = _is_complete(context, channel, name, upto[0])
+        if upto[1] == END and isinstance(channel, Derived) and not is_complete:
             continue  # its supplier may return, and the filter repeat these events
         if after < stored:
             logged[name], lacking[name] = (after, stored), (stored, upto)
@@ -316,12 +353,12 @@ def _skipped(context: Context, channel: Channel, inlet: Inlet, upto: Offsets) ->
 
 
 def _report(context: Context, channel: Channel, inlet: Inlet, missed: Ranges) -> None:
-    for gap in _gaps(channel, inlet, missed):
+    for gap in _gaps(context, channel, inlet, missed):
         span = gap.supplier, gap.first, gap.last
         gaps.report(context, channel, gap.cause, *span, only=inlet, count=gap.count)
 
 
-def _gaps(channel: Channel, inlet: Inlet, missed: Ranges) -> list[GapRecord]:
+def _gaps(context: Context, channel: Channel, inlet: Inlet, missed: Ranges) -> list[GapRecord]:
     anything = GapRecord(channel.known_as, Cause.CONSUMER_AWAY.value, consumer=inlet.node)
     if len(missed) > MOST_RECORDS:
         return [anything]
@@ -329,12 +366,23 @@ def _gaps(channel: Channel, inlet: Inlet, missed: Ranges) -> list[GapRecord]:
     for name, (after, (stream, upto)) in missed.items():
         gap, first = replace(anything, supplier=name), after[1] if after[0] == stream else 0
         ended = channel.root.ends.get(name, (0, stream))[1]
+        _, length, has_end = stream_records.length(context, channel.root, name, stream) or (
+            0,
+            END,
+            False,
+        )
         if after[0] != stream and (after != NOWHERE or ended != stream):
             pass  # it spans several streams, each with its own sequence numbers
         elif channel.sequenced and first < COUNTED:
+            if (upto := min(upto, length) if upto < COUNTED or upto == END else upto) <= first:
+                continue
             gap = replace(gap, first=first, last=upto - 1 if upto < COUNTED else None)
         elif upto != END and (first < COUNTED) == (upto < COUNTED):
-            gap = replace(gap, count=upto - first)
+            # The end of a stream has an offset too, but is no event.
+            end = stream_records.end_in(channel, name, (stream, length + 1)) if has_end else NOWHERE
+            if not (count := upto - first - (end == (stream, upto))):
+                continue
+            gap = replace(gap, count=0 if end is None else count)
         found.append(gap)
     return found
 

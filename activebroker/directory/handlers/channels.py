@@ -18,7 +18,13 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.directory.durability import rollback
-from activebroker.directory.engine import bookmarks, device_filters, devices, source_holds
+from activebroker.directory.engine import (
+    bookmarks,
+    device_filters,
+    devices,
+    source_holds,
+    stream_records,
+)
 from activebroker.directory.engine.announcements import announce, excuse
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context
@@ -48,7 +54,13 @@ from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Sequencer, Sink
 from activebroker.directory.model.type_versions import add_version, widest
 from activebroker.directory.placement.at_supplier import SupplierPlacement
-from activebroker.directory.recovery import absent_consumers, catch_up, epochs, missed_input
+from activebroker.directory.recovery import (
+    absent_consumers,
+    catch_up,
+    epochs,
+    missed_ends,
+    missed_input,
+)
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
@@ -198,6 +210,7 @@ class Channels:
             raise
         self._graph.add_outlet(channel, outlet)
         devices.opened(self._context, channel, body, stream)
+        stream_records.opened(self._context, channel, outlet)
         missed_input.supplier_opened(self._context, channel, outlet, body.again)
         try:
             if body.again:
@@ -232,10 +245,10 @@ class Channels:
             own = channel.outlet(body.supplier)
             if own is not None and body.at not in (None, own.node):
                 return None
-            ends = not body.keep and own is not None
             yield from self._teardown.remove_supplier(channel, body.supplier)
-            if ends and body.supplier in channel.former:
+            if own is not None and not body.keep and body.supplier in channel.former:
                 channel.complete[body.supplier] = None
+                missed_ends.stream_ended(self._context, channel, own)
                 devices.ended(self._context, channel, body.supplier)
         return None
 

@@ -28,6 +28,7 @@ from activebroker.directory.engine.suspects import Suspects
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.names import central_brokers
 from activebroker.directory.placement.leases import Leases
+from activebroker.directory.recovery import missed_input
 from activebroker.directory.recovery.losses import Losses
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
@@ -214,6 +215,7 @@ class Membership:
         log.info("process %r leaves; %s", name, self._graph.at(name))
         self._see_off(name)
         if self._copies is None or not self._has_ended():  # else all resumes as it is now
+            missed_input.process_left(self._context, name)
             self._queue.release()
             yield Until(partial(self.losses.submit, name, False))
         return None

@@ -31,6 +31,7 @@ from activebroker.directory.recovery import (
     absent_consumers,
     catch_up,
     dead_letters,
+    missed_ends,
     missed_input,
     stopped_filters,
 )
@@ -241,6 +242,7 @@ class StoppedUpgrades:
         had = yield from Attempt[Offsets](releases)
         yield from self._wiring.remove_stages(channel)
         channel.parent.forget_filter(channel.name)
+        missed_ends.lose_all(self._context, channel)
         dead_letters.begun_anew(self._context, channel)
         before = channel.checkpoint or Checkpoint({}, {}, {})
         outputs = reduce(later, [*filter(None, had), channel.recovery.delivered], before.outputs)

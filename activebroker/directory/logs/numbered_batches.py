@@ -27,7 +27,7 @@ from activebroker.directory.model.channels import Channel, Derived, Root, inputs
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
-from activebroker.directory.persistence.format import BATCH_ATTEMPT, BatchAttempt
+from activebroker.directory.persistence.format import BATCH_ATTEMPT, STATE_HOLDERS, BatchAttempt
 from activebroker.protocol.numbered import BATCHES, begin_of, is_numbered
 from activebroker.protocol.requests import BeginBatch, EndBatch
 from activebroker.protocol.specs import NOWHERE
@@ -88,15 +88,29 @@ def note_attempt(context: Context, root: Root, outlet: Outlet) -> None:
         code = zlib.crc32(b"".join(e.identity.encode() or e.body for e in filters))
         value = context.records.of(BATCH_ATTEMPT, each.name).get(name)
         last = None if value is None else decoding.decode(value, type=BatchAttempt)
+        is_stateful = any(e.stateful for e in filters)
+        holds_state = is_stateful and _note_holder(context, each, name, process)
         if last is None or last.stream != stream:
-            has_state = last is not None and any(e.stateful for e in filters)
-            attempt = BatchAttempt(stream, process, code, has_state and name not in root.complete)
+            has_state = last is not None and is_stateful and name not in root.complete
+            attempt = BatchAttempt(stream, process, code, has_state or holds_state)
             context.records.put(BATCH_ATTEMPT, each.name, name, msgspec.msgpack.encode(attempt))
         elif last.process != process:
             varies = any(e.commits or e.tables or e.shared or e.intercepts for e in filters)
-            if varies or last.continues or last.code != code:
+            if varies or holds_state or last.continues or last.code != code:
                 span = begin_of(stream - 1)[1], begin_of(stream)[1] - 1
                 gaps.report(context, each, Cause.STATE_LOST, name, *span, repeated=True)
+
+
+def _note_holder(context: Context, channel: Derived, name: str, process: tuple[str, int]) -> bool:
+    """Record a process that gets a batch; return whether its filter may have an earlier state. The
+    end of a stream clears the state only in the process that publishes it."""
+    root, value = channel.root, context.records.of(STATE_HOLDERS, channel.name).get(name)
+    cleared = root.former.get(name) if name in root.complete else None
+    known = [] if value is None else decoding.decode(value, type=list[tuple[str, int]])
+    holders = {each for each in known if each[0] != cleared and each[0] in context.members}
+    value = msgspec.msgpack.encode(sorted({e for e in holders if e[0] != process[0]} | {process}))
+    context.records.put(STATE_HOLDERS, channel.name, name, value)
+    return process in holders
 
 
 def _takers(context: Context, channel: Channel) -> list[Derived]:

@@ -37,7 +37,7 @@ def supplier_returned(
         for child in (each for each in context.graph.children(root) if each.recovers):
             had = max(inputs_of(child).get(name, NOWHERE), (stream, 0))
             losses.append(Loss(child.name, had[1], retained=(stream, body.seq)))
-    yield from _report_losses(context, root, name, losses, begins)
+    yield from _report_losses(context, root, name, losses, begins, returns=True)
     if body.spool and stream == body.stream:
         begins = stream, (body.seq or 0) + body.backlog
     for step in [each for each in context.graph.below(root) if name in each.recovery.unbegun]:
@@ -55,11 +55,11 @@ def supplier_closed(context: Context, body: ReportLosses) -> Change[None]:
             gaps.report(context, root, Cause.SUPPLIER_AWAY, name, body.unacknowledged, seq - 1)
         if body.idle is not None and name in root.absent:
             bookmarks.supplier_returned(context, root, name, seq, body.idle)
-        yield from _report_losses(context, root, name, body.losses, body.end)
+        yield from _report_losses(context, root, name, body.losses, body.end, returns=False)
 
 
 def _report_losses(
-    context: Context, root: Root, name: str, losses: Iterable[Loss], begins: Offset
+    context: Context, root: Root, name: str, losses: Iterable[Loss], begins: Offset, returns: bool
 ) -> Change[None]:
     for loss in losses:
         channel = context.graph.channels.get(loss.channel)
@@ -69,6 +69,9 @@ def _report_losses(
         if loss.repeated:
             if not channel.recovers:
                 gaps.report(context, channel, Cause.STATE_LOST, *span, repeated=True)
+        elif loss.unfiltered:
+            if channel.recovers or not returns:
+                gaps.report(context, channel, Cause.OUTPUT_LOST, *span)
         elif loss.retained is None:
             cause = Cause.STATE_LOST if loss.of_state else Cause.OUTPUT_LOST
             gaps.report(context, channel, cause, *span)

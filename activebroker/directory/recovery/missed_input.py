@@ -18,7 +18,8 @@ from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.output_progress import first_unsaved
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
-from activebroker.directory.persistence.format import UNFILTERED, Unfiltered
+from activebroker.directory.persistence.format import RETAINED_END, UNFILTERED, Unfiltered
+from activebroker.directory.recovery import missed_ends
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.orders import ReportOffsets
 from activebroker.protocol.specs import Offsets
@@ -31,6 +32,8 @@ def track(context: Context, channel: Derived) -> None:
     for root in upstream(channel):
         for outlet in (*root.left.values(), *root.outlets.values()):
             _record(context, channel, root, outlet)
+            if outlet.supplier in root.complete:
+                missed_ends.record(context, channel, root, outlet)
 
 
 def supplier_opened(context: Context, root: Root, outlet: Outlet, again: bool) -> None:
@@ -54,10 +57,23 @@ def supplier_released(context: Context, channel: Derived, root: Root, outlet: Ou
         context.records.delete(UNFILTERED, channel.name, _key(root, outlet))
 
 
-def report_lost(context: Context, channel: Derived) -> None:
+def process_left(context: Context, node: str) -> None:
+    """Report the events that a process has retained until its exit."""
+    for each in context.graph.channels.values():
+        if isinstance(each, Derived) and each.recovery.keeps_place and not each.closed:
+            report_lost(context, each, node)
+
+
+def unretained(context: Context, channel: Derived) -> list[str]:
+    """The suppliers whose events are lost, unless their processes rejoin."""
+    return [e.name for e in _all(context, channel) if not _is_retained(context, channel, e)]
+
+
+def report_lost(context: Context, channel: Derived, node: str | None = None) -> None:
     """Report the suppliers whose processes have gone with the events that they retained."""
     for key, value in sorted(context.records.of(UNFILTERED, channel.name).items()):
-        if not _is_retained(context, channel, each := decode(value, type=Unfiltered)):
+        each = decode(value, type=Unfiltered)
+        if node in (None, each.node) and not _is_retained(context, channel, each):
             _report(context, channel, each)
             context.records.delete(UNFILTERED, channel.name, key)
 
@@ -94,6 +110,7 @@ def report_all(context: Context, channel: Derived, firsts: Firsts | None = None)
 
 def forget(context: Context, channel: Derived) -> None:
     context.records.replace(UNFILTERED, channel.name, {})
+    context.records.replace(RETAINED_END, channel.name, {})
 
 
 def _record(context: Context, channel: Derived, root: Root, outlet: Outlet) -> None:
@@ -136,6 +153,7 @@ def _report(context: Context, channel: Derived, supplier: Unfiltered) -> None:
     gaps.report(context, channel, Cause.FILTER_STOPPED, supplier.name, first)
     if not _may_be_on_its_way(context, channel, supplier):
         ledger_of(context, channel).give_up_stream(supplier.stream)
+        missed_ends.lose(context, channel, supplier.channel, supplier.name)
 
 
 def _may_be_on_its_way(context: Context, channel: Derived, supplier: Unfiltered) -> bool:

@@ -30,11 +30,12 @@ from activebroker.directory.model.graph import MANY
 from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet, Stage
 from activebroker.directory.model.roles import JoinBranch, Log, Partitioned
 from activebroker.directory.model.stage_specs import stage_spec
-from activebroker.directory.recovery import dead_letters, epochs
+from activebroker.directory.recovery import dead_letters, epochs, missed_ends
 from activebroker.directory.recovery.hook_horizons import set_horizon
 from activebroker.filters.pickling.imports import has_imports
 from activebroker.protocol.orders import (
     Deploy,
+    EndStreams,
     OpenFlow,
     ReleaseInlet,
     ReportNode,
@@ -364,6 +365,8 @@ class Restart:
         for (flow, at), offsets in zip(down, begun, strict=False):
             if isinstance(made, Log) and offsets and not at:
                 made.subscribers[flow.inlet.subscriber] = offsets
+        if isinstance(made, Derived) and (ends := missed_ends.due(self._context, made)):
+            yield from self._wiring.tidy([(stage.node, EndStreams(stage.id, ends))])
         if _begins_with_output(made):
             self._context.ask(stage.node, StartStage(stage.id))
         yield from self._wiring.tidy(

@@ -9,7 +9,14 @@ from functools import partial
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_CLOSED_CHANNELS
 from activebroker.core.timeouts import LOG_LOCK_TIMEOUT
-from activebroker.directory.engine import bookmarks, device_filters, devices, gaps, source_holds
+from activebroker.directory.engine import (
+    bookmarks,
+    device_filters,
+    devices,
+    gaps,
+    source_holds,
+    stream_records,
+)
 from activebroker.directory.engine.changes import (
     Attempt,
     AwaitStored,
@@ -193,10 +200,17 @@ class Teardown:
             channel.left[own.id] = own
         self._retire(channel)
 
-    def drained(self, outlet_id: int, stopped: bool) -> None:
-        """An outlet has ended and retains nothing any more. `stopped`: an error stopped its
-        filter."""
+    def drained(
+        self, outlet_id: int, stopped: bool, seq: int | None = None, has_end: bool = False
+    ) -> None:
+        """An outlet has ended and retains nothing any more. See `OutletDrained`."""
         for each in self._graph.with_outlet(outlet_id):
+            if (
+                isinstance(each, Root)
+                and seq is not None
+                and (own := each.outlets.get(outlet_id) or each.left.get(outlet_id))
+            ):
+                stream_records.drained(self._context, each, own, seq, has_end)
             if (outlet := each.outlets.get(outlet_id)) is not None:
                 outlet.drained = True
                 if stopped and isinstance(each, Derived):

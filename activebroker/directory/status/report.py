@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec import UNSET, structs
 
+from activebroker.core.errors import Cause
 from activebroker.core.names import member_of
 from activebroker.directory.engine.changes import Attempt, Change, in_groups
 from activebroker.directory.engine.context import Context, Done
@@ -19,6 +20,7 @@ from activebroker.directory.model.demand import fields_sent, wants, why_no_less
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Partitioned, Sequencer, Sink
 from activebroker.directory.model.tree_shapes import Branch
+from activebroker.directory.recovery.missed_input import unretained
 from activebroker.directory.status.devices import device_rows
 from activebroker.directory.status.move_stories import Stories
 from activebroker.directory.status.polls import poll
@@ -61,7 +63,7 @@ def channel_rows(
         if rows:
             yield from Attempt[object]([(other, ReportNode(counters=False))], PAUSE)
         for channel in group:
-            row, name = _channel(channel, graph, context.now), channel.name
+            row, name = _channel(context, channel), channel.name
             if name in waits or name in keys:
                 row = structs.replace(
                     row, waits=waits.get(name, ""), pushed_keys=keys.get(name, "")
@@ -124,7 +126,7 @@ def view_of(context: Context, invited: Invited, caller: str) -> Status:
     for name, each in context.graph.channels.items():
         is_own = _is_own(each, invited)
         if is_own or any(invited.may(role, name) for role in ROLES):
-            told = _channel(each, context.graph, context.now)
+            told = _channel(context, each)
             # These are other members' predicates.
             relays = [structs.replace(relay, wants=None) for relay in told.relays]
             gaps = visible_to(context, told.gaps, each, caller)
@@ -158,7 +160,21 @@ def _is_own(channel: Channel, invited: Invited) -> bool:
     return not isinstance(channel, Root) and channel.envelope.author == invited.name
 
 
-def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
+def _why_stopped(context: Context, channel: Derived) -> str:
+    why = STOPPED[channel.recovery.keeps_place]
+    if not channel.recovery.keeps_place:
+        return why
+    if any(gap.cause == Cause.FILTER_STOPPED for gap in channel.whole.gaps):
+        why += ", except for its gaps"
+    if lost := unretained(context, channel):
+        why += (
+            f"; the events of {len(lost)} of its suppliers are lost unless their processes rejoin"
+        )
+    return why
+
+
+def _channel(context: Context, channel: Channel) -> ChannelStatus:
+    graph, now = context.graph, context.now
     suppliers = {o.supplier: o.node for o in channel.outlets.values() if o.supplier}
     subscriptions = [
         _subscription(channel, each) for each in channel.inlets.values() if each.makes is None
@@ -191,7 +207,7 @@ def _channel(channel: Channel, graph: Graph, now: float) -> ChannelStatus:
         answers=()
         if channel.outer or channel.closed
         else tuple(a for e in channel.heads for a in answers_to(e.parent, e)),
-        waits=STOPPED[channel.recovery.keeps_place] if channel.stopped else "",
+        waits=_why_stopped(context, channel) if channel.stopped else "",
         unstarted=WAITS if waits_for_consumer(channel) else "",
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,

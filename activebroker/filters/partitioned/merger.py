@@ -6,7 +6,6 @@ pauses when the slowest key group has used up its credit; until then the others'
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from functools import cached_property
 from itertools import chain, pairwise
@@ -15,6 +14,7 @@ import msgspec
 import numpy as np
 
 from activebroker.core import decoding
+from activebroker.core.errors import Cause
 from activebroker.events import Batch
 from activebroker.events.batch import int_column
 from activebroker.events.slices import merged
@@ -41,8 +41,6 @@ from activebroker.filters.runners.runner import SHARED, FilterRunner
 
 Queues = list[deque[Parcel]]  # by key group
 COUNT, STREAMS = "count", "streams"  # the names of states
-
-log = logging.getLogger(__name__)
 
 
 class Merger(PartRunner):
@@ -76,10 +74,11 @@ class Merger(PartRunner):
         return result
 
     def end_all(self) -> RunResult:
-        for supplier, queues in self.held.items():
-            self._drop(supplier, list(chain.from_iterable(queues)))
+        result = RunResult()
+        for queues in self.held.values():
+            self._drop(list(chain.from_iterable(queues)), result)
         self.held.clear()
-        return RunResult()
+        return result
 
     def snapshot(self) -> dict[str, bytes]:
         held = {supplier: list(map(list, queues)) for supplier, queues in self.held.items()}
@@ -114,7 +113,7 @@ class Merger(PartRunner):
         round = min(queue[0].round or () for queue in queues)
         parcels = [queue.popleft() for queue in queues if queue[0].round == round]
         if len(parcels) < len(queues) or len({each.last for each in parcels}) > 1:
-            self._drop(supplier, parcels)
+            self._drop(parcels, result)
         elif parcels[0].ends:
             result.output.append((supplier, _stream_of(parcels[0])))
         else:
@@ -134,14 +133,11 @@ class Merger(PartRunner):
             self._forward([parcel], _stream_of(parcel), result)
         return bool(free)
 
-    def _drop(self, supplier: str, parcels: list[Parcel]) -> None:
-        """Consumers of a lost supplier may miss its last events, but must see no gap."""
-        if count := sum(len(places_of(each)) for each in parcels):
-            log.warning(
-                "channel %r drops %d events: supplier %r was lost before all key groups had its "
-                "last events",
-                *(self.part.whole, count, supplier),
-            )
+    def _drop(self, parcels: list[Parcel], result: RunResult) -> None:
+        """Report the output of a round that a lost supplier has sent to only some key groups."""
+        for parcel in (each for each in parcels if each.pieces):
+            for batch in batches_of(parcel, self._payload.types):
+                result.note_gap(Cause.INPUT_LOST, batch.supplier, batch.seqs.tolist())
 
     def _forward(self, parcels: list[Parcel], stream: int, result: RunResult) -> None:
         suppliers, parcels = parcels[0].suppliers, [each for each in parcels if each.pieces]

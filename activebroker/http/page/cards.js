@@ -31,9 +31,11 @@ export function card(box, edge, outcomes, move) {
   const faded = outcomes.length > 0 && !outcomes.some((each) => each === "passes" || each === "undecided");
   const isChosen = isGroup ? state.search?.group === node.id : state.selected === node.id;
   const fed = edge ? `, sent ${predicateText(edge.predicate)}: ${rate(edge.sent_rate)} of ${rate(edge.offered_rate)}` : "";
-  const problems = [node.failed && `${whole(node.failed)} failed`, node.trouble, edge && isPressed(edge) && "back-pressure"].filter(Boolean);
+  const gaps = node.gaps > 0 && counted(node.gaps, "gap");
+  const problems = [gaps, node.failed && `${whole(node.failed)} failed`, node.trouble, edge && isPressed(edge) && "back-pressure"].filter(Boolean);
   const tag = move?.phase === "hand-over" ? h("span.tag.moving", "state + buffer")
     : outcomes.includes("undecided") ? h("span.tag.warning", "its code decides")
+    : gaps ? h("span.tag.failure", node.failed ? `${gaps}, ${amount(node.failed)} failed` : gaps)
     : node.failed ? h("span.tag.failure", `${amount(node.failed)} failed`)
     : node.trouble ? h("span.tag.warning", node.waits ? "waiting" : "needs attention")
     : box.isLast && edge && isPressed(edge) && h("span.tag.warning", "back-pressure");

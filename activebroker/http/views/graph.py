@@ -42,6 +42,7 @@ class Node(BaseModel):
     rate: float | None = Field(default=None, description="Events a second that it puts out.")
     runs: str = Field(default="", description="Of a filter: exact, Python, Spark, or its operator.")
     failed: int = 0
+    gaps: int = 0
     trouble: str = ""
     waits: bool = Field(
         default=False, description="A first subscriber would start its source or replay."
@@ -100,7 +101,9 @@ class Outline:
         is_full = len(self.hops) >= ROWS
         alone, crowd = sorted(vertex.out, key=lambda hop: hop.below.kind != "relay"), []
         if len(alone) > (0 if is_full else ALONE):
-            notable = (e for e in alone if e.pressure or e.below.failed or e.below.trouble)
+            notable = (
+                e for e in alone if e.pressure or e.below.failed or e.below.gaps or e.below.trouble
+            )
             kept = {hop for hop, _ in zip(notable, range(NOTABLE), strict=False)}
             kept |= {e for e in alone if e.below in self._pinned or e.below.id in self.vertices}
             crowd = [each for each in alone if each not in kept]
@@ -171,6 +174,7 @@ def node_of(vertex: Vertex) -> Node:
         rate=vertex.rate,
         runs=_runs(channel) if vertex.kind == "filter" else "",
         failed=vertex.failed,
+        gaps=vertex.gaps,
         trouble=vertex.trouble,
         waits=bool(channel.unstarted) or any(each.state == "waiting" for each in sources),
         feeders=feeders,
@@ -210,6 +214,7 @@ def _group(id: str, members: list[Vertex]) -> Node:
         count=count,
         rate=total(each.rate for each in members),
         failed=sum(each.failed for each in members),
+        gaps=sum(each.gaps for each in members),
     )
 
 

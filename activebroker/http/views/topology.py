@@ -65,6 +65,10 @@ class Vertex:
         return sum(e.lost_events for e in self.stages) + sum(e.failed for e in self.connectors)
 
     @property
+    def gaps(self) -> int:
+        return 0 if self.kind in ("relay", "consumer") else len(self.channel.gaps)
+
+    @property
     def trouble(self) -> str:
         if self.kind in ("relay", "consumer"):
             return ""

@@ -19,7 +19,7 @@ from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.inlets import Inlets
-from activebroker.node.dataplane.outlets import Outlets
+from activebroker.node.dataplane.outlets import Outlets, end_of
 from activebroker.node.dataplane.plane import FilterChanged, FilterSaved, InputEnded, Plane
 from activebroker.node.dataplane.shared_runs import SharedRuns
 from activebroker.node.dataplane.spooled_stages import SpooledStages
@@ -525,7 +525,9 @@ class Stages:
                     )
             self._outlets.remove(outlet.id)
             stopped = stage is not None and outlet.error is not None
-            self._context.send(self._context.directory, OutletDrained(outlet.id, stopped), ())
+            seq = None if (end := end_of(outlet)) is None else end.seq
+            drained = OutletDrained(outlet.id, stopped, seq, outlet.has_end)
+            self._context.send(self._context.directory, drained, ())
             self.remove(outlet.id)
             if stage is not None and outlet.error is not None and not stage.inlet.closing:
                 self._plane.stopped[outlet.id] = outlet.error

@@ -130,7 +130,7 @@ def test_a_supplier_comes_and_goes_meanwhile(logged):
     scene.net.run_for(2.0)
     scene.resume()
     scene.publish(0)
-    expected = (["0", "1"], []) if logged else ([], [("B", 0, None, 0)])
+    expected = (["0", "1"], []) if logged else ([], [("B", 0, 1, 0)])
     assert (scene.sink.of("B"), told(scene.sink)) == expected
 
 

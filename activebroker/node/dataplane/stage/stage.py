@@ -60,6 +60,12 @@ class Stage(Assembly):
                     self.inbox.items.append((flow, item))
                     self.order.heard((supplier,))
 
+    def end_streams(self, ends: Offsets) -> None:
+        """Take the ends of streams that no flow brings."""
+        self.inbox.items += ((None, StreamEnded(0, 0, name, at)) for name, at in ends.items())
+        self.inbox.had = later(self.inbox.had, ends)
+        self.inlet.took(ends)
+
     def catch_up(self, passed: Offsets) -> None:
         """At an earlier place, the filter has come so far after its last checkpoint."""
         for name, at in passed.items() if self.may_fold else ():

@@ -1,0 +1,180 @@
+"""Streams that end or are interrupted while a consumer is away or a filter is stopped."""
+
+import pytest
+from scene_for_tests import FOUND_LOST, Scene, Source
+from test_epochs import cut_off
+from test_gaps_over_restarts import Restarts
+from test_key_groups_and_losses import partitioned
+from test_repaired_filters import Pipeline
+from test_returning_subscriptions import FILTERS, Absence, told
+from test_table_versions import Shop
+
+from activebroker.protocol.gaps import ReadGaps
+from activebroker.protocol.numbered import begin_of
+from activebroker.protocol.requests import CloseSupplier, Derive, OpenSupplier, ReportStatus
+from activebroker.protocol.specs import LogSpec
+from activebroker.simulation.durable.world import DurableWorld
+from activebroker.simulation.model.filters import All, Count, Twice, envelope_of
+
+
+@pytest.fixture
+def durable(monkeypatch):
+    monkeypatch.setattr("scene_for_tests.World", DurableWorld)
+
+
+def absence(filter=None, logged=False):
+    """The consumer has the events 0 and 1 of A, and has missed 2 and 3."""
+    scene = Restarts()
+    channel = scene.derive(filter, "hub", host="hub") if filter else "x"
+    if logged:
+        scene.ask(
+            "hub", Derive(channel, "log", envelope_of(All), "hub", "hub", None, LogSpec("log", 0))
+        )
+    source, sink = scene.supplier("east", "A"), scene.subscribe("west", channel)
+    source.publish(0, 0)
+    scene.net.run_for(2)
+    scene.cut_off("west")
+    scene.net.run_until(lambda: "west" not in scene.directory.members)
+    source.publish(0, 0)
+    scene.net.run_for(5)
+    return scene, source, sink
+
+
+@pytest.mark.parametrize("logged", [False, True])
+@pytest.mark.parametrize("filter", [None, Count])
+def test_an_absence_spans_a_restart(filter, logged):
+    scene, source, sink = absence(filter, logged)
+    scene.restart()
+    source = scene.reopen(source)
+    source.publish(0)
+    scene.net.run_for(40)
+    scene.resume(sink)
+    source.publish(0)
+    scene.net.run_for(3)
+    expected = ([*range(6)], []) if logged else ([0, 1, 5], [("A", 2, 4, 0)])
+    assert ([int(each[0]) for each in sink.traces], told(sink)) == expected
+
+
+@pytest.mark.parametrize("logged", [False, True])
+@pytest.mark.parametrize("then", ["", "restart", "new stream"])
+def test_suppliers_end_with_the_restart(then, logged):
+    scene, source, sink = absence(logged=logged)
+    scene.supplier("east", "B").publish(0, 0)
+    scene.net.run_for(3)
+    scene.net.end_process(source.host)
+    scene.restart()
+    scene.net.run_for(3)
+    if then == "restart":
+        scene.restart()
+    elif then:
+        scene.supplier("hub", "B").publish(0)
+    scene.net.run_for(3)
+    scene.resume(sink)
+    scene.net.run_for(3)
+    if logged:
+        assert (len(sink.traces), told(sink)) == (6 + (then == "new stream"), [])
+    else:
+        assert sorted(told(sink)) == [("A", 2, None, 0), ("B", 0, None, 0)]
+
+
+@pytest.mark.parametrize(("filter", "at"), FILTERS)
+def test_the_end_of_a_stream_is_no_missed_event(filter, at):
+    scene = Absence(filter, at)
+    scene.lose()
+    (brief := scene.supplier("east", "B")).publish(0, 0, 0)
+    for each in brief, scene.source:
+        scene.close_supplier(each)
+    scene.net.run_for(5)
+    scene.resume()
+    if (filter, at) == (Twice, "supplier"):  # no checkpoint has its count
+        assert ("B", 0, None, 0) in told(scene.sink)
+    else:
+        assert told(scene.sink) == [("B", 0, None, 6) if filter is Twice else ("B", 0, 2, 0)]
+
+
+@pytest.mark.usefixtures("durable")
+@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.parametrize("above", [None, "dallas", "supplier"])
+@pytest.mark.parametrize("then", ["", "exit", "reopen twice", "recovery"])
+def test_a_new_stream_has_a_new_state_after_a_repair(above, then):
+    job = Pipeline(above=above)
+    scene = job.scene
+    scene.close_supplier(job.source)
+    scene.net.run_for(1)
+    if then == "exit":
+        scene.net.kill("east")
+        scene.net.run_for(FOUND_LOST)
+    elif then == "reopen twice":
+        scene.close_supplier(scene.supplier("east", "s1"))
+    job.source = scene.supplier("west" if then == "exit" else "east", "s1")
+    assert job.repair()[-1] == "0/1"
+    sink = scene.subscribe("west", job.below)
+    if then == "recovery":
+        scene.net.kill("atlanta")
+    job.source.publish(0)
+    scene.net.run_for(2 * FOUND_LOST)
+    assert sink.traces == ["1/2/2"]
+
+
+@pytest.mark.usefixtures("durable")
+@pytest.mark.parametrize("exits", [False, True])
+def test_the_status_shows_that_retained_events_are_gone(exits):
+    job = Pipeline()
+    scene = job.scene
+    scene.net.leave(scene.host("east")) if exits else scene.net.kill("east")
+    scene.net.run_for(FOUND_LOST)
+    (row,) = (e for e in scene.ask("west", ReportStatus()).channels if e.name == job.name)
+    assert ("except for its gaps" if exits else "lost unless") in row.waits
+    assert job.gaps == [("filter_stopped", "s1", 1, None)] * exits
+
+
+@pytest.mark.parametrize("keep", [False, True])
+@pytest.mark.parametrize("attempts", [("east", "west"), ("west", "east")])
+def test_a_batch_is_repeated_with_a_state_that_another_process_has_ended(keep, attempts):
+    scene = Scene()
+    scene.subscribe(
+        "hub", channel := scene.derive(Count, "supplier", scene.derive(Twice, "supplier"))
+    )
+    for node, number in zip(("east", "west", *attempts), (0, 1, 2, 2), strict=True):
+        stream, seq = begin_of(number)
+        outlet = scene.ask(node, OpenSupplier("x", "job", node, stream))
+        source = Source(scene.host(node), "job", outlet)
+        source.published = seq
+        source.publish(0)
+        scene.ask(node, CloseSupplier("x", "job", keep and not number))
+        scene.net.run_for(2)
+    assert [e.first for e in scene.ask("hub", ReadGaps(channel))] == [begin_of(2)[1]] * keep
+
+
+@pytest.mark.parametrize("then", ["stays", "moves", "is closed"])
+def test_input_that_waits_for_a_table_at_a_cut_off_supplier(then):
+    shop = Shop(rejoining=True)
+    shop.table()
+    sink = shop.read("supplier", shop.derive(Twice, "supplier"))
+    rejoin = cut_off(shop)
+    shop.events.publish(0, 0)
+    shop.net.run_for(2 * FOUND_LOST)
+    if then == "moves":
+        shop.move("y", "atlanta")
+    rejoin(None if then == "is closed" else shop.events)
+    shop.net.run_for(20)
+    lost = [(e.channel, e.first, e.last) for e in sink.intake.gaps if e.cause == "output_lost"]
+    assert (len(sink.traces), lost) == ((4, []) if then == "stays" else (0, [("y", 0, 1)]))
+
+
+@pytest.mark.parametrize("then", ["reopens", "closes"])
+def test_output_that_only_some_key_groups_have_made_is_reported(then):
+    scene = partitioned(("atlanta", "dallas"), 2)
+    source, sink = scene.supplier("east", "A"), scene.subscribe("west", "y")
+    scene.net.run_for(1)
+    scene.net.network.cut("east", "dallas", 100.0)
+    source.publish(0, 1, 0, 1)
+    scene.net.run_for(1)
+    scene.net.kill("east")
+    scene.net.run_for(FOUND_LOST)
+    assert not sink.traces
+    scene.supplier("north", "A").publish(0) if then == "reopens" else scene.close()
+    scene.net.run_for(3)
+    assert [(e.cause, e.supplier) for e in scene.ask("west", ReadGaps("y"))] == [
+        ("input_lost", "A")
+    ]
