@@ -1,6 +1,9 @@
 """Streams that end or are interrupted while a consumer is away or a filter is stopped."""
 
+from pathlib import Path
+
 import pytest
+from msgspec.msgpack import decode
 from scene_for_tests import FOUND_LOST, Scene, Source
 from test_epochs import cut_off
 from test_gaps_over_restarts import Restarts
@@ -9,6 +12,8 @@ from test_repaired_filters import Pipeline
 from test_returning_subscriptions import FILTERS, Absence, told
 from test_table_versions import Shop
 
+from activebroker.directory.engine import stream_records
+from activebroker.directory.recovery import missed_ends
 from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.numbered import begin_of
 from activebroker.protocol.requests import CloseSupplier, Derive, OpenSupplier, ReportStatus
@@ -40,6 +45,7 @@ def absence(filter=None, logged=False):
     return scene, source, sink
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize("logged", [False, True])
 @pytest.mark.parametrize("filter", [None, Count])
 def test_an_absence_spans_a_restart(filter, logged):
@@ -55,6 +61,7 @@ def test_an_absence_spans_a_restart(filter, logged):
     assert ([int(each[0]) for each in sink.traces], told(sink)) == expected
 
 
+@pytest.mark.slow(sample=6, ci=True)
 @pytest.mark.parametrize("logged", [False, True])
 @pytest.mark.parametrize("then", ["", "restart", "new stream"])
 def test_suppliers_end_with_the_restart(then, logged):
@@ -146,10 +153,12 @@ def test_a_batch_is_repeated_with_a_state_that_another_process_has_ended(keep, a
     assert [e.first for e in scene.ask("hub", ReadGaps(channel))] == [begin_of(2)[1]] * keep
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("then", ["stays", "moves", "is closed"])
 def test_input_that_waits_for_a_table_at_a_cut_off_supplier(then):
     shop = Shop(rejoining=True)
     shop.table()
+    shop.rows().publish(0)
     sink = shop.read("supplier", shop.derive(Twice, "supplier"))
     rejoin = cut_off(shop)
     shop.events.publish(0, 0)
@@ -178,3 +187,16 @@ def test_output_that_only_some_key_groups_have_made_is_reported(then):
     assert [(e.cause, e.supplier) for e in scene.ask("west", ReadGaps("y"))] == [
         ("input_lost", "A")
     ]
+
+
+def test_the_stored_records_are_read():
+    scene = Scene()
+    channel, context = scene.derived(scene.derive(Count, "hub")), scene.directory.context
+    stored = Path(__file__).parents[2] / "unit/storage/stored/streams_1.msgpack"
+    for kind, name, value in decode(stored.read_bytes()):
+        for each in "x", channel.name:
+            context.records.put(kind, each, name, value)
+    stream_records.restore(context, channel.root)
+    assert stream_records.interrupted(context, channel.root, 7) == [("desk", 9), ("till", 5)]
+    assert stream_records.length(context, channel.root, "gone", 4) == (4, 50, True)
+    assert missed_ends.due(context, channel) == {"gone": (6, 1)}

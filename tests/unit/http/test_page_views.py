@@ -14,6 +14,7 @@ import activebroker as ab
 from activebroker.http import sessions
 from activebroker.http.views import graph, sample, watcher
 from activebroker.http.views.meter import Meter
+from activebroker.protocol.gaps import ReportLosses
 from activebroker.windows import Aggregate, Count, Tumbling
 
 
@@ -58,6 +59,15 @@ def traced(http, channel="orders", supplier="", **event):
         return rest if kind == "channel" else f"{kind} of {hop['above'].partition(' ')[2]}"
 
     return {name(each): each for each in found["hops"]} | {"sources": found["sources"]}
+
+
+def test_a_channel_with_gaps_is_marked(fabric, http, orders):
+    orders.derive(Large, at="dallas", name="large", keep=True)
+    fabric._membership._runtime.request(
+        ReportLosses("orders", "shop", (9, 5), unacknowledged=2), 10
+    )
+    nodes = overview(http)["by_title"]
+    assert (nodes["orders"]["gaps"], nodes["Large"]["gaps"]) == (1, 0)
 
 
 def test_an_edge_has_its_predicate_and_the_events_offered_and_sent(http, orders):
