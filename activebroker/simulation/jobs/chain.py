@@ -125,9 +125,9 @@ class Chain:
     # --- places -------------------------------------------------------------------------------
 
     def brokers(self, place: int, most: int = 1) -> tuple[str, ...]:
-        """Some of those that run now."""
-        names = self._users.brokers
-        names = [each for each in names if self._world.hosts[each].alive] or names
+        """Some of those that run now, and are not declared dead."""
+        names, hosts = self._users.brokers, self._world.hosts
+        names = [e for e in names if hosts[e].alive and not hosts[e].expelled] or names
         first, count = place % len(names), (2, 3, 1, 2)[place // 4 % 4]
         return (*names[first:], *names[:first])[: min(count, most)]
 
