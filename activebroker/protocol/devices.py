@@ -20,12 +20,13 @@ def alias(spool: str, supplier: str) -> str:
 
 
 class ReportSpool(Request, frozen=True):
-    """From a device whose supplier is open, when these numbers have changed."""
+    """From a device whose supplier is open, before it sends a backlog and when that changes."""
 
     channel: str
     supplier: str
     backlog: Count  # events that are not acknowledged
     dropped: Count  # since the spool was created
+    assigned: Count = 0  # its disk has a stream for each event before this number
 
 
 class ForgetDevice(Request, frozen=True):
@@ -47,3 +48,5 @@ class Device(msgspec.Struct, frozen=True):
     offer: str = ""
     is_open: bool = False
     first_stream: int | msgspec.UnsetType = msgspec.UNSET  # if `stream` continues earlier ones
+    # By spool, see `ReportSpool`. Only an older image asks for a new stream at a lower number.
+    assigned: dict[str, int] | msgspec.UnsetType = msgspec.UNSET

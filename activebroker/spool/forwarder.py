@@ -129,6 +129,7 @@ class Forwarder:
                 feed = yield from self._open()
                 yield from self._await_subscribers(feed)
                 lane.error = None
+                yield from self._confirm_stream()
                 yield from self._send(feed)
                 yield from self._close(feed)
                 self.feed = None
@@ -198,6 +199,12 @@ class Forwarder:
             yield from self._sleep(GATHERING)
         self.lane.note(closed=False)
         self._acknowledged(feed, record.cursor)
+
+    def _confirm_stream(self) -> Steps[None]:
+        """An image of the disk may have the backlog without its stream. So has a device that died
+        while it opened, but that has sent nothing: this report tells the two apart."""
+        if self.sent < (limit := self._limit()):
+            yield from self._ask(ReportSpool(*self._names, *self._reported, assigned=limit))
 
     def _send(self, feed: Feed) -> Steps[None]:
         """Until all is acknowledged before a boundary, or the supplier has to be closed."""

@@ -6,6 +6,7 @@ since subscribers drop the events of earlier ones, and an offer, for filters tha
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from activebroker.core.decoding import decode
@@ -25,6 +26,8 @@ from activebroker.matching.offers import NOTHING
 from activebroker.protocol.devices import Device, ForgetDevice, ReportSpool
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.protocol.specs import NOWHERE, Offset
+
+MOST_SPOOLS = 16  # in `Device.assigned`
 
 
 def restore(context: Context, root: Root) -> None:
@@ -63,8 +66,14 @@ def predecessor(root: Root, body: OpenSupplier) -> Offset | None:
 
 
 def opened(context: Context, root: Root, body: OpenSupplier, stream: int) -> None:
-    if body.spool and body.seq is not None and body.stream not in (None, stream):
+    known = root.devices.get(body.supplier) or root.retired.get(body.supplier)
+    assigned = dict(known.assigned or {}) if known else {}
+    if body.spool and body.seq is not None and body.stream != stream:
         end = body.seq + body.backlog if body.unsent is None else body.unsent
+        if body.stream is None:
+            end = min(end, assigned.get(body.spool, 0))
+        if assigned.get(body.spool, 0) > body.seq:
+            assigned[body.spool] = body.seq  # the image takes the place of its original
         span = body.supplier, body.seq, end - 1
         gaps.report(context, root, Cause.SPOOL_REPLACED, *span, repeated=True)
     if body.spool or body.offer or body.supplier in root.retired:
@@ -74,14 +83,18 @@ def opened(context: Context, root: Root, body: OpenSupplier, stream: int) -> Non
             record = replace(record, first_stream=last.first_stream)
         elif last is not None and last.spool == body.spool:
             record = replace(record, first_stream=last.first_stream or last.stream)
-        _store(context, root, body.supplier, record)
+        _store(context, root, body.supplier, replace(record, assigned=assigned or UNSET))
 
 
 def reported(context: Context, body: ReportSpool, done: Done) -> None:
     root = context.graph.channels.get(body.channel)
     device = root.devices.get(body.supplier) if isinstance(root, Root) else None
-    if root is not None and device is not None and device.is_open:
+    if root is not None and device is not None and (device.is_open or body.assigned):
         device = replace(device, backlog=body.backlog, dropped=body.dropped, seen=context.time)
+        if body.assigned:
+            others = [each for each in (device.assigned or {}).items() if each[0] != device.spool]
+            latest = [*others, (device.spool, body.assigned)][-MOST_SPOOLS:]
+            device = replace(device, assigned=dict(latest))
         _store(context, root.root, body.supplier, device)
     done(None, None)
 

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow(sample=6, ci=2)
 class Site(Scene):
     """Device D is at east. Its events are numbered across all restarts."""
 
-    def __init__(self, *filters, at="supplier", **options):
+    def __init__(self, *filters, at="supplier", connects=True, **options):
         super().__init__(brokers=("atlanta",), spools=("east",), **options)
         self.channel, self.count, self.spool = "x", 0, self.net.spools["east"]
         for each in filters:
@@ -24,7 +24,7 @@ class Site(Scene):
         self.sink = self.subscribe("west", self.channel)
         self.own = Spooled(lambda lanes: lanes.open("x", "D", ITEM), lambda _: None)
         self.spool.suppliers["x", "D"] = self.own
-        self.start()
+        (self.start if connects else self.kill)()
 
     def start(self):
         self.net.start_at_once("east")
@@ -138,6 +138,54 @@ def test_the_backlog_of_a_superseded_image_is_reported():
     assert numbers(site.sink) == [0, 1, 2, 3, 1, 2, 4, 5]
     assert told(site.sink) == [("spool_replaced", "D", 1, 2)]
     assert site.sink.intake.gaps[0].repeated
+
+
+@pytest.mark.parametrize("then", ["runs", "restarts", "ends", "is copied"])
+@pytest.mark.parametrize("before", [0, 1])
+def test_the_backlog_of_an_image_without_a_stream_is_reported(before, then):
+    site = Site(connects=bool(before))
+    if before:
+        site.publish(before)
+        site.own.lane.end()
+        site.own.lane.is_open = False
+        site.publish(0)
+        site.kill()
+    site.publish(2, acknowledged=False)
+    assert site.own.lane.record.stream is None
+    restore = site.image()
+    if then == "is copied":
+        site.spool.storage.id = "copy"
+        site.kill()
+    site.start()
+    site.publish(1)
+    if then == "restarts":
+        site.kill()
+        site.start()
+    elif then == "ends":
+        site.own.lane.end()
+        site.own.lane.is_open = False
+    site.publish(0)
+    assert not told(site.sink)
+    restore()
+    for _ in range(2):
+        site.publish(1, acknowledged=False)
+        site.start()
+        site.publish(0)
+        site.kill()
+    assert numbers(site.sink)[before:] == [before + n for n in (0, 1, 2, 0, 1, 3, 4)]
+    assert told(site.sink) == [("spool_replaced", "D", before, before + 1)]
+
+
+def test_a_device_that_dies_before_it_has_stored_its_stream_has_no_gap():
+    site = Site(connects=False)
+    site.publish(2, acknowledged=False)
+    site.start()
+    site.net.run_until(lambda: site.directory.graph.channels["x"].devices)
+    assert site.own.lane.record.stream is None
+    site.kill()
+    site.start()
+    site.publish(1)
+    assert (numbers(site.sink), told(site.sink)) == ([0, 1, 2], [])
 
 
 @pytest.mark.parametrize("at", ["atlanta", "supplier"])

@@ -56,6 +56,12 @@ def test_the_stored_checkpoint_is_read(disk):
     assert (read, end) == ([[2, 3], [4, 5]], SavedOutput("a", (7, 7)))
 
 
+def test_the_assigned_numbers_of_a_device_are_read_and_not_written_unasked():
+    stored = STORED.with_name("assigned_device_1.msgpack").read_bytes()
+    assert decode(stored, type=Device).assigned == {"one": 5}
+    assert b"assigned" not in encode(Device("one", 9, "east", 1.0))
+
+
 def test_the_optional_keys_of_a_restarted_device_are_read_and_not_written_unasked(disk):
     stored = decode(STORED.with_name("restarted_device_1.msgpack").read_bytes())
     assert decode(encode(stored["device"]), type=Device).first_stream == 7
