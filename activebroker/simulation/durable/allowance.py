@@ -12,6 +12,7 @@ from activebroker.core.errors import (
     UnknownChannel,
 )
 from activebroker.simulation.checks.allowance import Allowance, Excuse
+from activebroker.simulation.checks.gaps import reported
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import All
 from activebroker.simulation.model.scenario import Scenario
@@ -81,10 +82,14 @@ class DurableAllowance(Allowance):
         return super().was_absent(host) and (is_late or not host.alive)
 
     def cut(self, supplier: Supplier, channel: Channel) -> bool:
-        """A supplier that was closed does not publish again what was not acknowledged, and a
+        """A supplier that was closed has to report what it does not publish again, and a
         channel that is closed does not wait for one that is away."""
         supply = supplier.supply
         dropped = supply is not None and supply.again > 0
+        dropped = dropped and any(
+            (each.cause, each.supplier) == (Cause.SUPPLIER_AWAY, supplier.name)
+            for each in reported(self._world, channel.root.name)
+        )
         missed = channel.closed_early and supplier.host.name in self._world.deaths
         is_cut = (dropped or missed) and supplier.channel is channel.root
         return is_cut or super().cut(supplier, channel)

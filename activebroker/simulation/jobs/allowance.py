@@ -50,6 +50,8 @@ class Losses:
                 return own.host in world.deaths and (self.is_beside(own) or _is_beside(reader))
             case Cause.INPUT_LOST:
                 return own.host in world.deaths
+            case Cause.SUPPLIER_AWAY:
+                return self.was_closed_away(own)
             case Cause.FILTER_STOPPED | Cause.FILTER_REPAIRED:
                 return self.allowance.may_have_stopped(gap.channel)
             case Cause.FILTER_CHANGED:
@@ -78,11 +80,14 @@ class Losses:
     # --- physical causes ----------------------------------------------------------------------
 
     def is_cut(self, own: Publisher) -> bool:
-        """Whether its process has died, or has lost the fabric after the supplier was closed."""
+        """Whether its process has died, or has lost the fabric for good."""
         if (supplier := own.supplier) is None:
             return self._world.has_no_token(own.host)
-        is_gone = not supplier.host.alive or supplier.host.expelled
-        return is_gone or (supplier.closed and own.host in self._world.deaths)
+        return not supplier.host.alive or supplier.host.expelled
+
+    def was_closed_away(self, own: Publisher) -> bool:
+        """Whether its node may have been lost before the end of its stream had left."""
+        return own.supplier is not None and own.supplier.closed and self.was_away(own)
 
     def is_beside(self, own: Publisher) -> bool:
         """Whether a filter of the chain may have run in its process, without checkpoints."""

@@ -258,6 +258,8 @@ class Play:
         yield from publishers.flush_spools()
         # An aligned filter may wait for a supplier that has died until its channel is closed.
         is_held = self._job.has(*ALIGNED) and any(map(self._losses.is_cut, publishers.all))
+        if any(each.declares for each in self._job.links):  # a lost end is awaited
+            is_held |= any(map(self._losses.was_closed_away, publishers.all))
         if self._world.era and any(each.declares for each in self._job.links):
             # A new fabric does not know that a declared stream has ended in the one before.
             is_held |= any(each.spooled and each.spooled.closed for each in publishers.all)
