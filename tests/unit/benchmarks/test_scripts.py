@@ -10,7 +10,7 @@ import pytest
 
 FOLDER = Path(__file__).parents[3] / "benchmarks"
 SCRIPTS = {
-    f"{path.parent.name}.{path.stem}"
+    f"{path.parent.name}.{path.stem}".removesuffix(".__main__")
     for path in FOLDER.glob("*/*.py")
     if '__name__ == "__main__"' in path.read_text()
 }

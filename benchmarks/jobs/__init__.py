@@ -1,0 +1,1 @@
+"""Ordinary jobs over JSON, beside a plain loop, Bytewax and DuckDB."""
