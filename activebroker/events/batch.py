@@ -12,7 +12,9 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, FieldNotSent, ProtocolError
-from activebroker.events.columns.partial import PartialJson, cut_column
+from activebroker.events.columns.json_field import Rows
+from activebroker.events.columns.json_rows import JsonRows, concat_rows
+from activebroker.events.columns.partial import PartialJson, cut_column, cut_texts
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.sizes import size
@@ -21,6 +23,7 @@ from activebroker.events.types import EventType
 from predicate_extract.algebra.projection import Projection, intersection, text
 
 _INT64 = pa.int64()
+LEAST_JSON_ROWS = 32  # fewer rows of text are cheaper to parse again than to keep as columns
 Mask = npt.NDArray[np.bool_]
 
 
@@ -52,6 +55,7 @@ class Batch:
 
     __slots__ = (
         "_columns",
+        "_json",
         "_nbytes",
         "_shared",
         "_whole",
@@ -76,6 +80,7 @@ class Batch:
         self.num_rows: int = rows if columns is None else columns.num_rows
         self.tombstones = tombstones if tombstones is not None and tombstones.any() else None
         self._columns = columns
+        self._json: JsonRows | None = None
         self._nbytes = nbytes
         self._shared: Reading | None = None
         self._whole: tuple[Batch, int] | None = None  # of which it is a slice, and from where on
@@ -98,7 +103,8 @@ class Batch:
 
     @property
     def nbytes(self) -> int:
-        """The bytes of the rows' values: equal after `dump` and `load`, additive over slices."""
+        """The bytes of the rows' values, additive over slices. For `Json` whose text is written
+        on demand, it is an estimate; for other batches it is equal after `dump` and `load`."""
         if self._nbytes < 0:  # asked several times on a batch's way, at some microseconds each
             nbytes = self.num_rows * self.type.fixed_width
             for index in self.type.varying:
@@ -238,6 +244,8 @@ class Batch:
             return self
         if not mask.any():
             return self.slice(0, 0)
+        if self._json is not None:
+            return self.copy_of(np.flatnonzero(mask))
         columns = self.columns.filter(pa.array(mask))
         return Batch(self.supplier, self.type, columns, tombstones=self.tombstones_at(mask))
 
@@ -253,6 +261,8 @@ class Batch:
 
     def copy_of(self, rows: Sequence[int] | npt.NDArray[np.int64]) -> Batch:
         """Return these rows, in any order, as columns that share no memory with this batch."""
+        if self._keeps_json(len(rows)):
+            return self._json_part(np.asarray(rows, np.int64))
         columns = self.columns.take(int_column(rows))
         deletes = None if self.tombstones is None else self.tombstones[np.asarray(rows, np.int64)]
         return Batch(self.supplier, self.type, columns, tombstones=deletes)
@@ -289,17 +299,24 @@ class Batch:
             )
 
     def _cut(self, type: EventType) -> Batch:
-        column = self.columns.column
         if isinstance(type.codec, PartialJson):
-            return self.with_content(type, type.codec.cut(column(2)))
+            rows, wanted = self._json_rows(), type.codec.wanted
+            if self._keeps_json(self.num_rows):
+                return self._with_json(self.supplier, type, rows.project(wanted))
+            return self.with_content(type, [cut_texts(rows.base, wanted)])
+        column = self.columns.column
         return self.with_content(type, [cut_column(column(f.name), f.type) for f in type.schema])
 
     def as_type(self, type: EventType) -> Batch:
         """Return the same events as instances of another class with the same fields."""
+        if self._keeps_json(self.num_rows):
+            return self._with_json(self.supplier, type, self._json_rows())
         return Batch(self.supplier, type, self.columns, tombstones=self.tombstones)
 
     def of_supplier(self, supplier: str) -> Batch:
         """Return the same events under another supplier's name."""
+        if self._keeps_json(self.num_rows):
+            return self._with_json(supplier, self.type, self._json_rows())
         return Batch(supplier, self.type, self.columns, tombstones=self.tombstones)
 
     def with_fields_of(self, type: EventType) -> Batch:
@@ -315,11 +332,101 @@ class Batch:
 
     def slice(self, offset: int, length: int) -> Batch:
         """Return up to `length` rows from `offset` on, without copying."""
-        deletes = None if self.tombstones is None else self.tombstones[offset : offset + length]
-        part = Batch(self.supplier, self.type, self.columns.slice(offset, length), 0, -1, deletes)
+        rows = slice(offset, offset + length)
+        if self._keeps_json(length):
+            part = self._json_part(rows)
+        else:
+            columns = self.columns.slice(offset, length)
+            part = Batch(self.supplier, self.type, columns, 0, -1, self.tombstones_at(rows))
         whole, first = self._whole or (self, 0)
         part._whole = whole, first + offset
         return part
+
+    def _json_rows(self) -> JsonRows:
+        """The contents of a batch of `Json`."""
+        if self._json is None:
+            self._json = JsonRows(self.num_rows, self.columns.column(2))
+        return self._json
+
+    def _as_text(self) -> Batch:
+        """The same events with the `nbytes` that they have after `dump` and `load`."""
+        return self
+
+    def _keeps_json(self, rows: int) -> bool:
+        return self._json is not None and (rows >= LEAST_JSON_ROWS or not self._json.is_text)
+
+    def _with_json(self, supplier: str, type: EventType, rows: JsonRows) -> Batch:
+        return JsonBatch(supplier, type, self.seqs, self.times, rows, self.tombstones)
+
+    def _json_part(self, rows: Rows) -> Batch:
+        header = self.supplier, self.type, self.seqs[rows], self.times[rows]
+        return JsonBatch(*header, self._json_rows().take(rows), self.tombstones_at(rows))
+
+
+class JsonBatch(Batch):
+    """A batch of `Json` whose text is written when its `columns` are first read."""
+
+    __slots__ = ("_seqs", "_text", "_times")
+    _json: JsonRows
+
+    def __init__(
+        self,
+        supplier: str,
+        type: EventType,
+        seqs: npt.NDArray[np.int64],
+        times: npt.NDArray[np.int64],
+        rows: JsonRows,
+        tombstones: Mask | None = None,
+    ) -> None:
+        Batch.__init__(self, supplier, type, None, rows.count, -1, tombstones)
+        seqs.flags.writeable = times.flags.writeable = False
+        self._seqs, self._times, self._json = seqs, times, rows
+        self._text: Batch | None = None
+
+    @property
+    def columns(self) -> pa.RecordBatch:
+        if self._columns is None:
+            arrays = [int_column(self._seqs), int_column(self._times), self._json.texts()]
+            self._columns = pa.RecordBatch.from_arrays(arrays, schema=self.type.batch_schema)
+        return self._columns
+
+    @property
+    def nbytes(self) -> int:
+        if self._nbytes < 0:
+            self._nbytes = self.num_rows * self.type.fixed_width + self._json.nbytes
+        return self._nbytes
+
+    @property
+    def seqs(self) -> npt.NDArray[np.int64]:
+        return self._seqs
+
+    @property
+    def first_seq(self) -> int:
+        return int(self._seqs[0])
+
+    @property
+    def last_seq(self) -> int:
+        return int(self._seqs[-1])
+
+    @property
+    def times(self) -> npt.NDArray[np.int64]:
+        return self._times
+
+    def _as_text(self) -> Batch:
+        if self._json.is_text:
+            return self
+        if self._text is None:
+            self._text = Batch(self.supplier, self.type, self.columns, tombstones=self.tombstones)
+        return self._text
+
+    def _contents(self) -> list[Any]:
+        codec, contents = self.type.codec, self._json.contents()
+        return codec.guarded(contents) if isinstance(codec, PartialJson) else contents
+
+    def _events(self) -> list[Event]:
+        numbers = self._seqs.tolist(), self._times.tolist()
+        header = repeat(self.type.name), repeat(self.supplier), *numbers, *self._flags()
+        return list(map(Event, self._contents(), *header))
 
 
 Reading = tuple[Batch, list[Event], list[Unreadable]]
@@ -356,6 +463,11 @@ def concat(batches: Sequence[Batch]) -> Batch:
                 f"batches to join differ: {first.type.name} of {first.supplier!r} and "
                 f"{other.type.name} of {other.supplier!r}"
             )
+    if any(batch._keeps_json(batch.num_rows) for batch in batches):
+        seqs = np.concatenate([batch.seqs for batch in batches])
+        times = np.concatenate([batch.times for batch in batches])
+        rows = concat_rows([batch._json_rows() for batch in batches])
+        return JsonBatch(first.supplier, first.type, seqs, times, rows, tombstones_of(batches))
     columns = pa.concat_batches([batch.columns for batch in batches])
     return Batch(first.supplier, first.type, columns, tombstones=tombstones_of(batches))
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from activebroker.events import Batch, dump
 from activebroker.events.small_batch import SmallBatch
@@ -59,6 +59,13 @@ def received(batch: Batch, certain: bool, upto: tuple[int, int], buffers: Sequen
     if isinstance(batch, SmallBatch) or (whole := pa.py_buffer(buffers[0])).size > 2 * batch.nbytes:
         return Chunk(batch, certain, upto)
     return Chunk(batch, certain, upto, [whole])
+
+
+def as_text(chunk: Chunk) -> Chunk:
+    """The chunk with the `nbytes` that another node counts, and returns credit for."""
+    if (batch := chunk.batch._as_text()) is chunk.batch:
+        return chunk
+    return structs.replace(chunk, batch=batch, nbytes=batch.nbytes)
 
 
 def renumbered(chunk: Chunk, upto: tuple[int, int]) -> Chunk:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -52,6 +53,51 @@ def loads(text: bytes | str) -> Any:
 def dumps(value: Any) -> bytes:
     """The text of a value that `is_json`."""
     return _encode(value)
+
+
+def dumps_each(values: list[Any]) -> pa.Array:
+    """The column of the texts of values that are all `is_json`."""
+    return pa.array(list(map(_encode, values)), pa.large_binary(), from_pandas=False)
+
+
+def load_objects(texts: pa.Array) -> list[Any]:
+    """The dict of each text. Raises ValueError for a text that is not a JSON object."""
+    if (lines := object_lines(texts)) is not None:
+        with suppress(ValueError):
+            if len(contents := _decode_lines(lines)) == len(texts):
+                return contents
+    contents = list(map(loads, texts.to_numpy(zero_copy_only=False)))
+    if set(map(type, contents)) - {dict}:
+        raise ValueError("it is JSON, but not an object")
+    return contents
+
+
+def object_lines(texts: pa.Array) -> pa.Buffer | None:
+    """The texts as lines, if they are many and each is in braces. No value can then span two
+    texts, so the lines have as many values as there are texts only if each text is one object."""
+    if len(texts) < 256:
+        return None
+    ends, octets = offsets_of(texts), np.frombuffer(texts.buffers()[2] or b"", np.uint8)
+    if not np.diff(ends).all():
+        return None
+    if (octets[ends[:-1]] != ord("{")).any() or (octets[ends[1:] - 1] != ord("}")).any():
+        return None
+    whole = pa.ListArray.from_arrays([0, len(texts)], texts)
+    return payload(pc.binary_join(whole, pa.scalar(b"\n", texts.type)))
+
+
+def offsets_of(texts: pa.Array) -> npt.NDArray[np.int64]:
+    """Where the values of a column of strings or JSON texts begin, and where the last one ends."""
+    if not len(texts):
+        return np.zeros(1, np.int64)
+    width = 4 if texts.type == pa.string() else 8
+    return np.frombuffer(texts.buffers()[1], f"i{width}", len(texts) + 1, width * texts.offset)
+
+
+def payload(texts: pa.Array) -> pa.Buffer:
+    """The bytes of all values of such a column."""
+    ends = offsets_of(texts)
+    return (texts.buffers()[2] or pa.py_buffer(b""))[int(ends[0]) : int(ends[-1])]
 
 
 def is_json(value: Any, room: int = MOST_DEPTH) -> bool:
@@ -225,7 +271,7 @@ class JsonObjects:
 
     def encode(self, contents: list[Any]) -> list[pa.Array]:
         try:
-            return self.columns(list(map(dumps, contents)))
+            return [dumps_each(contents)]
         except (TypeError, ValueError, RecursionError) as error:
             raise EventRefused(f"a dict was changed after it was published: {error}") from error
 
@@ -235,10 +281,7 @@ class JsonObjects:
 
     def decode(self, columns: list[pa.Array], rows: int) -> list[Any]:
         """Raises ValueError for a text that is not a JSON object."""
-        contents = list(map(loads, columns[0].to_numpy(zero_copy_only=False)))
-        if set(map(type, contents)) - {dict}:
-            raise ValueError("it is JSON, but not an object")
-        return contents
+        return load_objects(columns[0])
 
     def sketch(self, columns: list[pa.Array]) -> str:
         return sketch(columns[0][0].as_py()[:1000])

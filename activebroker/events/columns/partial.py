@@ -8,9 +8,12 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import json
+from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import lru_cache
+from itertools import repeat
+from operator import setitem
 from typing import Any, ClassVar
 
 import msgspec
@@ -19,7 +22,13 @@ import pyarrow as pa
 from activebroker.core import decoding
 from activebroker.core.errors import FieldNotSent
 from activebroker.events.columns.generated import Namespace
-from activebroker.events.columns.json_text import JsonObjects, dumps, loads
+from activebroker.events.columns.json_text import (
+    JsonObjects,
+    dumps,
+    dumps_each,
+    loads,
+    object_lines,
+)
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.models import Model, TypedDictModel, unconstructed
 from activebroker.events.columns.nested import Maybe, Struct
@@ -27,6 +36,7 @@ from activebroker.events.columns.records import Record
 from predicate_extract.algebra.projection import Path, of
 
 _members = decoding.json_decoder(dict[str, msgspec.Raw]).decode
+_members_of_lines = decoding.json_decoder(dict[str, msgspec.Raw]).decode_lines
 _REMEMBERED = 1024  # keys of a `Wanted`
 _OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor")
 # Python looks these up in the type, so `__getattr__` does not supply them.
@@ -52,6 +62,13 @@ class Wanted(dict[str, "Wanted | bool"]):
         found = bool(rest) and (() in rest or Wanted(rest))
         if len(self) < _REMEMBERED:
             self[key] = found
+        return found
+
+    def at(self, path: Path) -> Wanted | bool:
+        """What the projection keeps of the value at a path."""
+        found: Wanted | bool = self
+        for key in path:
+            found = found[key] if isinstance(found, Wanted) else found
         return found
 
 
@@ -158,19 +175,53 @@ class PartialJson(JsonObjects):
         self.wanted, self.strict = wanted, strict
 
     def decode(self, columns: list[pa.Array], rows: int) -> list[Any]:
-        contents = super().decode(columns, rows)
-        return [_guarded(each, self.wanted) for each in contents] if self.strict else contents
+        return self.guarded(super().decode(columns, rows))
 
-    def cut(self, texts: pa.Array) -> list[pa.Array]:
-        return self.columns([self._cut(text) for text in texts.to_numpy(zero_copy_only=False)])
+    def guarded(self, contents: list[Any]) -> list[Any]:
+        """The dicts as a reader of this type gets them."""
+        wanted = self.wanted
+        if not self.strict:
+            return contents
+        if any(path[1:] for path in wanted.paths):
+            return [_guarded(each, wanted) for each in contents]
+        made = list(map(PartialDict, contents))
+        for each in made:
+            each.wanted = wanted
+        return made
 
-    def _cut(self, text: bytes) -> bytes:
-        try:
-            return dumps(_kept(_members(text), self.wanted))
-        except (ValueError, RecursionError):
-            with suppress(ValueError, RecursionError):  # Python reads more, such as NaN
-                return json.dumps(_kept(loads(text), self.wanted)).encode()
-        return text  # its reader reports it
+
+def cut_texts(texts: pa.Array, wanted: Wanted) -> pa.Array:
+    """JSON texts with only the wanted members, whose values keep their spelling."""
+    if (lines := object_lines(texts)) is not None:
+        with suppress(ValueError, RecursionError):
+            if len(contents := _members_of_lines(lines)) == len(texts):
+                return dumps_each(cut_objects(contents, wanted))
+    return pa.array([_cut(text, wanted) for text in texts.to_numpy(False)], pa.large_binary())
+
+
+def _cut(text: bytes, wanted: Wanted) -> bytes:
+    try:
+        return dumps(_kept(_members(text), wanted))
+    except (ValueError, RecursionError):
+        with suppress(ValueError, RecursionError):  # Python reads more, such as NaN
+            return json.dumps(_kept(loads(text), wanted)).encode()
+    return text  # its reader reports it
+
+
+def cut_objects(values: list[Any], wanted: Wanted) -> list[Any]:
+    """The values with only the wanted members. It may change the given dicts."""
+    if set(map(type, values)) == {dict}:
+        keys: set[str] = set().union(*values)
+        if len(keys) <= 4 * len(values[0]):  # the rows are alike, so a pass for each key pays
+            for key in keys:
+                if (inner := wanted[key]) is False:
+                    deque(map(dict.pop, values, repeat(key), repeat(None)), 0)
+                elif inner is not True:
+                    owners = [each for each in values if key in each]
+                    parts = cut_objects([each[key] for each in owners], inner)
+                    deque(map(setitem, owners, repeat(key), parts), 0)
+            return values
+    return [_kept(each, wanted) for each in values]
 
 
 def _kept(value: Any, wanted: Wanted) -> Any:

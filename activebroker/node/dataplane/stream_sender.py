@@ -18,6 +18,7 @@ from activebroker.core.streams import supplier_in
 from activebroker.events.slices import SHORT, sizes_of
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.matching import COUNTED, Chunk, Wanted
+from activebroker.matching.chunk import as_text
 from activebroker.matching.fields import united
 from activebroker.node.dataplane.flow.excerpt import Excerpt, compact
 from activebroker.node.dataplane.flow.outlet import Outlet
@@ -150,7 +151,7 @@ class StreamSender:
         left = [each for each in mixed if not each.decided or len(each.rows) > SHORT]
         selections = [each.rows for each in short]
         sizes, seqs = sizes_of(batch, selections), batch.seqs.tolist() if outlet.is_source else None
-        drafts, plane = Drafts(chunk), self._plane
+        drafts, plane = Drafts(chunk := as_text(chunk)), self._plane
         supplier, add, folds = drafts.supplier, drafts.add, plane.stages.folds
         # Items that are under way within this node may be earlier ones for a filter.
         here = None if plane.under_way or upto[1] >= COUNTED else interned(plane.context.here)

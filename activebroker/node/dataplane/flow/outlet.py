@@ -27,6 +27,7 @@ from functools import partial
 from msgspec import structs
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.events.batch import JsonBatch
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import (
     COUNTED,
@@ -482,6 +483,8 @@ class Outlet(Retention):
             # A source repeats its events in other batches. A subscriber that drops all of one would
             # never acknowledge an offset beyond it.
             item = cut_short(item, (item.upto[0], item.batch.last_seq + 1))
+        if isinstance(item, Chunk) and isinstance(item.batch, JsonBatch):
+            item = self._written(subscriber, item)
         if subscriber.retains:
             self.keep(subscriber, supplier, item)
         if isinstance(item, Chunk):

@@ -10,6 +10,7 @@ from activebroker.core.limits import MAX_PROJECTIONS
 from activebroker.events import Batch
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.matching import Chunk
+from activebroker.matching.chunk import as_text
 from activebroker.matching.fields import united
 from predicate_extract.algebra.projection import Projection
 
@@ -64,13 +65,14 @@ class Projector:
         """A chunk that lacks one of the fields stays as it is: its receiver reports that."""
         batch = chunk.batch
         if fields is None or is_progress(batch):
-            return chunk
+            return as_text(chunk)
         type = batch.type.project(fields)
         has_room = type.fingerprint in self._types or len(self._types) < MAX_PROJECTIONS
         if type == batch.type or not (has_room and batch.type.has(fields)):
             return chunk
         self._types.add(type.fingerprint)
-        made = structs.replace(chunk, batch=batch.project(fields), _buffers=None, uncut=batch)
+        cut = batch.project(fields)._as_text()
+        made = structs.replace(chunk, batch=cut, _buffers=None, uncut=batch)
         made.nbytes = made.batch.nbytes
         return made
 

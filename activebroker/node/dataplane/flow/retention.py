@@ -118,6 +118,13 @@ class Retention(FlowControl):
             return chunk
         return taken(chunk, rows, chunk.batch.take(rows), chunk.certain) if len(rows) else None
 
+    def _written(self, subscriber: Subscriber, chunk: Chunk) -> Chunk:
+        """A chunk as text if it leaves this node, so that both ends count the same credit."""
+        flow = subscriber.flow
+        if flow is None or self.projector is None or flow.target == flow.spec.source:
+            return chunk
+        return self.projector.shared(chunk, None)
+
     def _cut(self, subscriber: Subscriber, chunk: Chunk) -> Chunk:
         """A chunk with the fields that a subscriber's node needs."""
         flow = subscriber.flow

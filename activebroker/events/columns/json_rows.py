@@ -1,0 +1,223 @@
+"""The contents of a batch of `Json`: texts, columns or both. See docs/internals/json-columns.md."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import groupby, repeat
+from operator import setitem
+from typing import Any, TypeAlias
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.events.columns.json_field import (
+    ABSENT,
+    NO_PARENT,
+    ORPHAN,
+    JsonField,
+    Rows,
+    concat_fields,
+    taken,
+)
+from activebroker.events.columns.json_parser import descend, parse_fields
+from activebroker.events.columns.json_text import dumps, dumps_each, load_objects
+from activebroker.events.columns.partial import Wanted, cut_objects, cut_texts
+from activebroker.events.columns.sizes import size
+from predicate_extract.algebra.projection import Path
+
+Members: TypeAlias = dict[str, "JsonField | Members"]
+
+MOST_CACHED = 32  # fields of a batch; credit does not count their memory
+
+
+@dataclass(slots=True, eq=False)
+class JsonRows:
+    """Each row is the object in `base`, projected by all `cuts`, with the `members` set.
+
+    The caches `parsed` and `written` are replaced, never changed, so threads need no lock.
+    """
+
+    count: int
+    base: pa.Array | None
+    parsed: dict[Path, JsonField] = field(default_factory=dict)  # fields of `base`
+    cuts: tuple[Wanted, ...] = ()
+    members: Members | None = None  # None: the rows keep the spelling of `base`
+    written: pa.Array | None = None
+
+    @property
+    def is_text(self) -> bool:
+        """Whether `base` is the text of the rows."""
+        return self.members is None and not self.cuts
+
+    @property
+    def nbytes(self) -> int:
+        """The size of `base` and the members, which is additive over slices."""
+        base = 8 * self.count if self.base is None else size(self.base)
+        return base + _size(self.members or {}, self.count)
+
+    def fields(self, paths: Collection[Path]) -> dict[Path, JsonField]:
+        found, in_base, in_text = {}, [], []
+        for path in paths:
+            if self.base is None and not path:
+                found[path] = JsonField(pa.nulls(self.count))
+            elif self.base is None or (path and path[0] in (self.members or ())):
+                found[path] = _field(self.members or {}, path, self.count)
+            elif not path or all(cut.at(path) is True for cut in self.cuts):
+                in_base.append(path)
+            else:
+                in_text.append(path)
+        parsed = self.parsed
+        if new := [path for path in in_base if path not in parsed]:
+            parsed = parsed | parse_fields(self.base, new)
+            if len(parsed) <= MOST_CACHED:
+                self.parsed = parsed
+        if in_base and self.cuts and parsed[()].unreadable is not None:
+            in_text += in_base  # a projection may remove what makes a row unreadable
+        if in_text:
+            parsed = parsed | parse_fields(self.texts(), in_text)
+        return {path: found[path] if path in found else parsed[path] for path in paths}
+
+    def contents(self) -> list[Any]:
+        """A new dict for each row. Raises as `load_objects` does."""
+        contents = [{} for _ in range(self.count)] if self.base is None else self._of_base()
+        return _set(contents, self.members or {})
+
+    def _of_base(self) -> list[Any]:
+        if self.cuts:
+            with suppress(ValueError, RecursionError):
+                contents = load_objects(self.base)
+                for cut in self.cuts:
+                    contents = cut_objects(contents, cut)
+                return contents
+        return load_objects(self.cut_base())
+
+    def cut_base(self) -> pa.Array:
+        texts = self.base
+        for cut in self.cuts:
+            texts = cut_texts(texts, cut)
+        return texts
+
+    def texts(self) -> pa.Array:
+        if self.is_text:
+            return self.base
+        if self.written is None:
+            if self.members is None:
+                self.written = self.cut_base()
+            elif self.base is None:
+                self.written = _texts(self.members, self.count)
+            else:  # appending to the text would keep a spelling that the Python path does not
+                self.written = dumps_each(self.contents())
+        return self.written
+
+    def take(self, rows: Rows) -> JsonRows:
+        count = len(range(self.count)[rows] if isinstance(rows, slice) else rows)
+        parsed = {path: each.take(rows) for path, each in self.parsed.items()}
+        members = self.members and _take(self.members, rows)
+        base, written = taken(self.base, rows), taken(self.written, rows)
+        return JsonRows(count, base, parsed, self.cuts, members, written)
+
+    def project(self, wanted: Wanted) -> JsonRows:
+        members = self.members and _project(self.members, wanted)
+        if self.base is None:
+            return JsonRows(self.count, None, members=members)
+        parsed = {p: each for p, each in self.parsed.items() if not p or wanted.at(p) is True}
+        cuts = [cut for cut in self.cuts if not all(cut.at(p) is True for p in wanted.paths)]
+        return JsonRows(self.count, self.base, parsed, (*cuts, wanted), members)
+
+    def extend(self, members: Members) -> JsonRows:
+        parsed = {p: each for p, each in self.parsed.items() if not p or p[0] not in members}
+        return JsonRows(self.count, self.base, parsed, self.cuts, (self.members or {}) | members)
+
+    def layout(self) -> object:
+        """What rows must have in common to be joined without their text."""
+        members = None if self.members is None else _names(self.members)
+        return self.base is None, [cut.paths for cut in self.cuts], members
+
+
+def concat_rows(parts: Sequence[JsonRows]) -> JsonRows:
+    first, count = parts[0], sum(each.count for each in parts)
+    if any(each.layout() != first.layout() for each in parts[1:]):
+        return JsonRows(count, pa.concat_arrays([each.texts() for each in parts]))
+    base = None if first.base is None else pa.concat_arrays([each.base for each in parts])
+    caches = [each.parsed for each in parts]
+    common = [path for path in caches[0] if all(path in cache for cache in caches)]
+    parsed = {path: concat_fields([cache[path] for cache in caches]) for path in common}
+    members = first.members and _concat([each.members for each in parts])
+    return JsonRows(count, base, parsed, first.cuts, members)
+
+
+def _names(members: Members) -> list[Any]:
+    return [(key, _names(e) if isinstance(e, dict) else None) for key, e in members.items()]
+
+
+def _concat(parts: list[Any]) -> Any:
+    if isinstance(parts[0], JsonField):
+        return concat_fields(parts)
+    return {key: _concat([each[key] for each in parts]) for key in parts[0]}
+
+
+def _take(members: Members, rows: Rows) -> Members:
+    return {k: _take(e, rows) if isinstance(e, dict) else e.take(rows) for k, e in members.items()}
+
+
+def _size(members: Members, count: int) -> int:
+    return sum(
+        count * (len(key) + 4) + (_size(each, count) if isinstance(each, dict) else each.nbytes)
+        for key, each in members.items()
+    )
+
+
+def _project(members: Members, wanted: Wanted) -> Members:
+    kept: Members = {}
+    for key, member in members.items():
+        if isinstance(inner := wanted[key], Wanted):
+            if isinstance(member, dict):
+                member = _project(member, inner)
+            elif member.others is not None:
+                member = JsonField.of(cut_objects(member.objects(), inner))
+        if inner is not False:
+            kept[key] = member
+    return kept
+
+
+def _field(member: JsonField | Members, path: Path, count: int) -> JsonField:
+    if isinstance(member, JsonField):
+        return JsonField.of(descend(member.objects(ORPHAN), path)) if path else member
+    if not path:
+        return JsonField.of(_objects(member, count))
+    if path[0] in member:
+        return _field(member[path[0]], path[1:], count)
+    return JsonField.filled(NO_PARENT if path[1:] else ABSENT, count)
+
+
+def _objects(member: JsonField | Members, count: int) -> list[Any]:
+    if isinstance(member, JsonField):
+        return member.objects()
+    return _set([{} for _ in range(count)], member)
+
+
+def _set(contents: list[Any], members: Members) -> list[Any]:
+    for key, member in members.items():
+        deque(map(setitem, contents, repeat(key), _objects(member, len(contents))), 0)
+    return contents
+
+
+def _texts(members: Members, count: int) -> pa.Array:
+    parts: list[Any] = []
+    for is_constant, run in groupby(_text_parts(members), lambda part: isinstance(part, bytes)):
+        alike = list(run)
+        parts += [pa.scalar(b"".join(alike), pa.large_binary())] if is_constant else alike
+    if len(parts) == 1:
+        return pa.repeat(parts[0], count)
+    return pc.binary_join_element_wise(*parts, pa.scalar(b"", pa.large_binary()))
+
+
+def _text_parts(members: Members) -> Iterator[Any]:
+    yield b"{"
+    for number, (key, member) in enumerate(members.items()):
+        yield b"%s%s:" % (b"," if number else b"", dumps(key))
+        yield from _text_parts(member) if isinstance(member, dict) else member.text_parts()
+    yield b"}"

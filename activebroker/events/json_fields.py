@@ -1,0 +1,89 @@
+"""Batches of `Json` as columns: reading their fields, and making a batch of fields."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.core.limits import MAX_BATCH_BYTES
+from activebroker.events.batch import Batch, JsonBatch, Mask
+from activebroker.events.columns.json_field import MISSING, TYPES, UNKNOWN, UNREADABLE, JsonField
+from activebroker.events.columns.json_rows import JsonRows, Members
+from activebroker.events.columns.json_text import MOST_DEPTH, is_json, offsets_of
+from activebroker.events.columns.partial import PartialJson
+from activebroker.events.types import JSON, EventType
+from predicate_extract.algebra.projection import Path
+
+__all__ = ["MISSING", "UNREADABLE", "JsonField", "json_batch", "json_fields", "misfits"]
+
+_MOST_GROWTH = 6  # of a character that is written as an escape
+# Finds each text with a number that is not finite, or with a lone surrogate.
+_SUSPECT = r"NaN|Infinity|\\u[dD][89a-fA-F]|[:,\[]\s*-?[0-9.]+[eE]\+?[0-9]{3}|[0-9]{100}"
+
+
+def json_fields(batch: Batch, paths: Iterable[Path]) -> dict[Path, JsonField]:
+    """The fields of a batch of `Json`. Those that are not cached yet are parsed in one pass.
+
+    A field that a strict projection lacks is unreadable, since Python raises for it.
+    """
+    codec, asked, unsent = batch.type.codec, list(paths), {}
+    if isinstance(codec, PartialJson) and codec.strict:
+        lacking = (path for path in asked if codec.wanted.at(path) is False)
+        unsent = {path: JsonField.filled(UNKNOWN, len(batch)) for path in lacking}
+    found = batch._json_rows().fields([path for path in asked if path not in unsent]) | unsent
+    return {path: found[path] for path in asked}
+
+
+def json_batch(
+    header: Batch, members: Mapping[str, Any], extends: Batch | None = None, type: EventType = JSON
+) -> Batch:
+    """A batch of `Json` with the supplier, numbers, times and tombstones of `header`.
+
+    A member is a `JsonField`, an Arrow array, a list, or a dict of members. Each of its rows must
+    have a value that `is_json`. The members are set on the rows of `extends`, which must have no
+    `misfits`. `type` may be a projection of `JSON`.
+    """
+    own = _members(members)
+    rows = JsonRows(len(header), None) if extends is None else extends._json_rows()
+    rows = rows.extend(own)
+    if isinstance(type.codec, PartialJson):
+        rows = rows.project(type.codec.wanted)
+    made = JsonBatch(header.supplier, type, header.seqs, header.times, rows, header.tombstones)
+    # Only the text tells whether a large batch is within the limit.
+    return made if _MOST_GROWTH * made.nbytes <= MAX_BATCH_BYTES else made._as_text()
+
+
+def misfits(batch: Batch) -> Mask | None:
+    """The rows that a function cannot return as they are: they are unreadable, nested too deeply,
+    or have a NaN, an infinity or a lone surrogate. None if there is no such row."""
+    rows = batch._json_rows()
+    if rows.members is not None:
+        return None
+    found: Mask = pc.match_substring_regex(rows.base, _SUSPECT).to_numpy(False).copy()
+    if (np.diff(offsets_of(rows.base)) > 2 * MOST_DEPTH).any():
+        found |= sum(pc.count_substring(rows.base, each).to_numpy() for each in "[{") >= MOST_DEPTH
+    unreadable = rows.fields([()])[()].unreadable
+    if len(suspects := np.flatnonzero(found if unreadable is None else found & ~unreadable)):
+        try:
+            found[suspects] = [not is_json(each) for each in rows.take(suspects).contents()]
+        except RecursionError:
+            found[suspects] = True
+    if unreadable is not None:
+        found |= unreadable
+    return found if found.any() else None
+
+
+def _members(members: Mapping[str, Any]) -> Members:
+    return {k: _members(e) if isinstance(e, Mapping) else _field(e) for k, e in members.items()}
+
+
+def _field(values: Any) -> JsonField:
+    if isinstance(values, JsonField):
+        return values
+    if isinstance(values, pa.Array) and values.type in TYPES.values():
+        return JsonField(values)
+    return JsonField.of(values if isinstance(values, list) else values.to_pylist())
