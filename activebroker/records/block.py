@@ -12,7 +12,9 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from activebroker.events import EventType
+from activebroker.events.columns.json_field import JsonField
 from predicate_extract import Predicate
+from predicate_extract.algebra.projection import Path
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +36,13 @@ class Decoded:
     columns: list[pa.Array]  # their contents, as in the event type's schema
     bad: Sequence[BadRecord]  # by ascending row
     read: int  # records in the block, without empty lines
+
+
+@dataclass(frozen=True, slots=True)
+class DecodedJson(Decoded):
+    """Events of `Json`, with the fields that the parser has read while it validated them."""
+
+    fields: dict[Path, JsonField]
 
 
 class Block(ABC):

@@ -39,6 +39,7 @@ class Parsed(Block):
     rows: Ints
     faults: list[BadRecord]
     writer_schemas: Callable[[], Sequence[Schemas]] | None = None  # finds those of its records
+    read_paths: Projection = None  # of `Json`, the fields that subscribers are known to read
 
     def decode(self, type: EventType, wanted: Predicate) -> Decoded:
         target = target_of(type)

@@ -16,11 +16,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core import decoding
+from activebroker.events import EventType
+from activebroker.events.batch import LEAST_JSON_ROWS
 from activebroker.events.columns.generated import Namespace
+from activebroker.events.columns.json_field import JsonField
+from activebroker.events.columns.json_parser import MOST_DIGITS, descend, may_have_long_integers
+from activebroker.events.columns.json_rows import MOST_CACHED
 from activebroker.events.columns.json_text import loads
 from activebroker.events.columns.scalars import float_with_digits
 from activebroker.records import spans
-from activebroker.records.block import BadRecord
+from activebroker.records.block import BadRecord, Decoded, DecodedJson
 from activebroker.records.decoding import Parsed, Part, without
 from activebroker.records.key_search import KeySearch, is_searchable
 from activebroker.records.message_fields import added_field, keeps_own, repeats, with_members
@@ -39,6 +44,7 @@ from activebroker.records.target import (
 )
 from activebroker.records.verbatim import LONG_NUMBER, rounding_in, with_digits
 from predicate_extract import Predicate
+from predicate_extract.algebra.projection import Path
 
 LEAST_SEARCHED = 500  # records; the search has a fixed cost
 MOST_SEARCHED_KEYS = 2  # each takes a pass over the bytes, and the parser one for all
@@ -56,6 +62,10 @@ class JsonTexts(Parsed, Searchable[tuple[dict[str, Values], Bools]]):
         self._read_from, self._read_to = starts, ends
         self._starts, self._ends = starts.copy(), ends.copy()
         self._spaced = False  # whether there is nothing but white space between the records
+        # While it is decoded as `Json`: the values of all records that the predicate's pass has
+        # read, and the fields of the valid ones among those that are wanted.
+        self._known: tuple[dict[str, list[Any]], Bools] | None = None
+        self._parsed: dict[Path, JsonField] = {}
         self.faults = []
         is_object = (bytes_at(data, starts) == ord("{")) & (bytes_at(data, ends - 1) == ord("}"))
         is_object &= (ends > starts) & (ends - starts <= spans.MOST_BYTES)
@@ -74,6 +84,15 @@ class JsonTexts(Parsed, Searchable[tuple[dict[str, Values], Bools]]):
 
     def __len__(self) -> int:
         return self._size
+
+    def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        try:
+            decoded, parsed = super().decode(type, wanted), self._parsed
+        finally:
+            self._known, self._parsed = None, {}
+        if not parsed or len(parsed[()]) != len(decoded.rows):  # Python has read more records
+            return decoded
+        return DecodedJson(decoded.rows, decoded.columns, decoded.bad, decoded.read, parsed)
 
     def _trim(self, row: int) -> bool:
         """Whether a range is an object, as far as its ends tell, without the space around it."""
@@ -177,17 +196,38 @@ class JsonTexts(Parsed, Searchable[tuple[dict[str, Values], Bools]]):
     def _quickly(self, target: Target, places: Ints, parts: list[Part]) -> Ints:
         if not target.is_json:
             return super()._quickly(target, places, parts)
-        shape = _shape((), False)
-        failed = self._not_utf8(places)
-        objects, all_read = self._objects(shape, places)
-        if not all_read:
-            failed |= np.array([each is shape.unreadable for each in objects])
-        parts.append(without(places, [self._cut(places)], failed))
+        paths = self._paths(places)
+        values, failed = self._known or self._read_keys([path[0] for path in paths], places)
+        at = places if self._known else np.arange(len(places))
+        failed = failed[at] | self._not_utf8(places)
+        if may_have_long_integers(texts := self._cut(places)):  # which msgspec skips unchecked
+            failed |= self._ends[places] - self._starts[places] > MOST_DIGITS
+        parts.append(without(places, [texts], failed))
+        self._parsed = {}
+        if paths and len(at := at[~failed]):
+            self._parsed = _scalar_fields(values, paths, at)
         return places[failed]
+
+    def _paths(self, places: Ints) -> Sequence[Path]:
+        """The fields of `Json` that are worth becoming columns."""
+        paths = self.read_paths or ()
+        return paths if len(places) >= LEAST_JSON_ROWS and len(paths) < MOST_CACHED else ()
+
+    def _read_keys(self, keys: list[str], places: Ints) -> tuple[dict[str, list[Any]], Bools]:
+        """The values of these keys, and the records that msgspec refuses."""
+        shape = _shape(tuple(dict.fromkeys(keys)), False)
+        objects, all_read = self._objects(shape, places)
+        failed = np.zeros(len(places), np.bool_)
+        if not all_read:
+            failed[:] = [each is shape.unreadable for each in objects]
+        return dict(zip(shape.keys, shape.columns(objects), strict=True)), failed
 
     def _values(
         self, target: Target, keys: Mapping[str, str], places: Ints, whole: bool = False
     ) -> Mapping[str, Values]:
+        if target.is_json and len(places) == len(self.rows) and (paths := self._paths(places)):
+            self._known = self._read_keys([*keys.values(), *(path[0] for path in paths)], places)
+            return {key: Values(self._known[0][key]) for key in keys.values()}
         decimals = frozenset(target.decimal_keys.intersection(keys.values()))
         shape = _shape(tuple(dict.fromkeys(keys.values())), whole and target.closed, decimals)
         objects, _ = self._objects(shape, places)
@@ -354,6 +394,19 @@ class JsonMessages(JsonTexts):
                         known[given] = value
                 items[place] = value
         return values
+
+
+def _scalar_fields(
+    values: Mapping[str, list[Any]], paths: Sequence[Path], at: Ints
+) -> dict[Path, JsonField]:
+    """The fields of some records. Containers are left out: their readers usually want dicts."""
+    fields: dict[Path, JsonField] = {(): JsonField(pa.nulls(len(at)))}
+    for path in paths:
+        own = values[path[0]]
+        own = descend(own if len(own) == len(at) else [own[n] for n in at.tolist()], path[1:])
+        if type(own[0]) not in (dict, list):
+            fields[path] = JsonField.of(own)
+    return fields
 
 
 def parse(text: bytes, digits: bool = False) -> dict[str, Any]:

@@ -44,7 +44,7 @@ class Account:
                 continue
             starts |= item.supplier not in self._begun
             self._begun.add(item.supplier)
-            events, given = events + len(item), given + item.nbytes
+            events, given = events + len(item), given + item._as_text().nbytes
         self._events += events
         events += self._waiting if isinstance(job.work, RunStage) else 0
         output = limits.output or math.inf

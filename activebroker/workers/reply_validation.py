@@ -30,6 +30,7 @@ from activebroker.node.inputs import (
 )
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.stage_spec import StageSpec
+from activebroker.workers.json_packing import is_packed, unpack
 from activebroker.workers.messages import Forwarded, Piece, Reply, Result
 
 MOST_TYPES = 256  # that a confined filter may tell of
@@ -149,7 +150,7 @@ class ReplyValidator:
     def _batch(self, work: RunStage, piece: Piece) -> Batch:
         batch = self._read(work, piece)
         if self._confined:  # one by one: a few bytes of a reply can stand for a whole batch
-            self._made += batch.nbytes
+            self._made += batch._as_text().nbytes
             if self._made > self._allowed:
                 raise LimitExceeded(
                     f"forwarded more than {self._allowed:_.0f} bytes for one piece of work, the "
@@ -170,6 +171,8 @@ class ReplyValidator:
             return whole.take(rows)
         if (type_ := self._registry.get(piece.type)) is None:
             raise ProtocolError("events of an unknown type")
+        if is_packed(piece.data) and not self._confined:
+            return unpack(type_, _name(piece.supplier), piece.data)
         batch = load(type_, _name(piece.supplier), [piece.data])
         if self._confined:
             _require(len(batch) > 0 and len(piece.data) <= MAX_BATCH_BYTES, "a batch of no size")

@@ -48,6 +48,7 @@ from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.status import Usage
 from activebroker.workers import confinement
 from activebroker.workers.job_limits import Account, Allowance
+from activebroker.workers.json_packing import pack
 from activebroker.workers.messages import (
     MAIN,
     Check,
@@ -204,7 +205,7 @@ class StageProxy:
         if not grant.confined and (news := lane.surroundings.news()):
             connection.to_worker(news)
         if isinstance(work, RunStage):
-            items = [_plain(each, lane, types, large) for each in work.items]
+            items = [_plain(each, lane, types, large, grant.confined) for each in work.items]
             for each in types:  # it will not tell of these
                 self._place.registry.resolve(each)
         if items and not types and _is_usual(job):
@@ -311,7 +312,11 @@ def _is_usual(job: Job) -> bool:
 
 
 def _plain(
-    item: Batch | str, lane: Lane, types: list[TypeDescription], large: list[memoryview]
+    item: Batch | str,
+    lane: Lane,
+    types: list[TypeDescription],
+    large: list[memoryview],
+    confined: bool,
 ) -> Any:
     """An item without classes. Adds its type to `types`, if the worker lacks that, and its data to
     `large`, if those are to follow the message."""
@@ -322,7 +327,8 @@ def _plain(
         types.append(describe(item.type))
     if isinstance(item, SmallBatch):
         return item.supplier, fingerprint, True, dump_lists(item)
-    if len(data := memoryview(*dump(item))) < LARGE:
+    data = (None if confined else pack(item)) or memoryview(*dump(item))
+    if len(data) < LARGE:
         return item.supplier, fingerprint, False, bytes(data)
     large.append(data)
     return item.supplier, fingerprint, False, None

@@ -27,8 +27,17 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from activebroker.core.limits import GARBAGE
-from activebroker.events import Batch, EventType, TypeDescription, TypeRegistry, describe, dump
+from activebroker.events import (
+    Batch,
+    Event,
+    EventType,
+    TypeDescription,
+    TypeRegistry,
+    describe,
+    dump,
+)
 from activebroker.events.columns import untyped
+from activebroker.events.columns.json_rows import JsonRows
 from activebroker.events.small_batch import Ints, load_lists
 from activebroker.events.wire import tombstones_in
 from activebroker.filters import Envelope, Payload, RunResult, load
@@ -47,6 +56,7 @@ from activebroker.node.inputs import (
 )
 from activebroker.workers.confinement import confine
 from activebroker.workers.environment import Follower, Surroundings
+from activebroker.workers.json_packing import is_packed, pack, unpack
 from activebroker.workers.messages import (
     DISCONNECTED,
     MAIN,
@@ -107,7 +117,7 @@ def serve(control: socket.socket) -> NoReturn:
                 break
             os.set_inheritable(files[0], False)
             ends.append(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, files[0]))
-            lane = _Lane(ends[-1], files[1], residents, registry, follower)
+            lane = _Lane(ends[-1], files[1], residents, registry, follower, setup.grant.confined)
             # No daemon, since the threads that a filter starts would inherit that.
             threading.Thread(target=lane.run, name=LANE, daemon=False).start()
     os._exit(DISCONNECTED)
@@ -173,24 +183,65 @@ class _Forwarder(logging.Handler):
 class _Rows(Batch):
     """Rows of an item of the job; None: all. If they come out again, only their numbers go back."""
 
-    __slots__ = ("item", "rows", "whole")
+    __slots__ = ("_plain", "item", "origin", "rows", "whole")
 
-    def __init__(self, whole: Batch, item: int, rows: Ints | None = None) -> None:
+    def __init__(
+        self, whole: Batch, item: int, rows: Ints | None = None, origin: object = None
+    ) -> None:
         count = len(whole if rows is None else rows)
         tombstones = whole.tombstones if rows is None else whole.tombstones_at(rows)
         super().__init__(whole.supplier, whole.type, None, count, tombstones=tombstones)
         self.whole, self.item, self.rows = whole, item, rows
+        self.origin = origin or object()  # the same for all rows of one item of one job
+        self._plain: Batch | None = None
+
+    @property
+    def plain(self) -> Batch:
+        if self._plain is None:
+            self._plain = self.whole if self.rows is None else self.whole.take(self.rows)
+        return self._plain
 
     @property
     def columns(self) -> pa.RecordBatch:
-        if self._columns is None:
-            self._columns = (
-                self.whole if self.rows is None else self.whole.take(self.rows)
-            ).columns
-        return self._columns
+        return self.plain.columns
+
+    @property
+    def nbytes(self) -> int:
+        return self.plain.nbytes
+
+    @property
+    def seqs(self) -> Ints:
+        return self.plain.seqs
+
+    @property
+    def first_seq(self) -> int:
+        return self.plain.first_seq
+
+    @property
+    def last_seq(self) -> int:
+        return self.plain.last_seq
+
+    @property
+    def times(self) -> Ints:
+        return self.plain.times
+
+    def _contents(self) -> list[Any]:
+        return self.plain._contents()
+
+    def _events(self) -> list[Event]:
+        return self.plain._events()
+
+    def _json_rows(self) -> JsonRows:
+        return self.plain._json_rows()
+
+    def _keeps_json(self, rows: int) -> bool:
+        return self.whole._keeps_json(rows)
+
+    def _as_text(self) -> Batch:
+        return self.plain._as_text()
 
     def as_type(self, type: EventType) -> Batch:
-        return _Rows(self.whole.as_type(type), self.item, self.rows)
+        return _Rows(self.whole.as_type(type), self.item, self.rows, self.origin)
 
     def filter(self, mask: Any) -> Batch:
         return self.take(np.flatnonzero(mask))
@@ -199,7 +250,8 @@ class _Rows(Batch):
         if len(rows) == len(self):
             return self
         taken = np.asarray(rows, np.int64)
-        return _Rows(self.whole, self.item, taken if self.rows is None else self.rows[taken])
+        of_whole = taken if self.rows is None else self.rows[taken]
+        return _Rows(self.whole, self.item, of_whole, self.origin)
 
 
 class _Lane:
@@ -210,7 +262,9 @@ class _Lane:
         residents: Residents,
         registry: TypeRegistry,
         follower: Follower,
+        confined: bool,
     ) -> None:
+        self._confined = confined
         self._connection = Connection(end)
         memory = mmap.mmap(page, mmap.PAGESIZE)
         os.close(page)
@@ -296,6 +350,8 @@ class _Lane:
         assert type_ is not None
         if is_small:
             return load_lists(type_, supplier, memoryview(data))
+        if is_packed(data):
+            return _Rows(unpack(type_, supplier, data), number)
         columns = pa.ipc.read_record_batch(pa.py_buffer(data), type_.batch_schema)
         tombstones = tombstones_in(memoryview(data), columns.num_rows)
         return _Rows(Batch(supplier, type_, columns, tombstones=tombstones), number)
@@ -377,9 +433,10 @@ class _Lane:
         for number, given in enumerate(self._given):
             if given is batch:  # a small one
                 return Piece("", fingerprint, b"", number)
-        return Piece(batch.supplier, fingerprint, memoryview(*dump(batch)))  # type: ignore[arg-type]
+        data = (None if self._confined else pack(batch)) or memoryview(*dump(batch))
+        return Piece(batch.supplier, fingerprint, data)  # type: ignore[arg-type]
 
     def _is_given(self, batch: _Rows) -> bool:
         """Whether it is of this job: a filter may have kept it from an earlier one."""
         given = self._given[batch.item] if batch.item < len(self._given) else None
-        return isinstance(given, _Rows) and given.whole.columns is batch.whole.columns
+        return isinstance(given, _Rows) and given.origin is batch.origin

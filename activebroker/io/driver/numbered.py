@@ -12,7 +12,8 @@ import pyarrow as pa
 from activebroker.core.errors import ConnectorFailed, shortened
 from activebroker.core.limits import MAX_DEAD_LETTER_EVENT_BYTES
 from activebroker.events import Batch, EventType
-from activebroker.events.batch import int_column
+from activebroker.events.batch import JsonBatch, int_column
+from activebroker.events.columns.json_rows import JsonRows
 from activebroker.io.driver.partition import Demand
 from activebroker.io.source import Records
 from activebroker.matching import union
@@ -20,7 +21,7 @@ from activebroker.matching.assumptions import contradicts
 from activebroker.matching.interest import EFFORT, Paced
 from activebroker.matching.set_index import readable
 from activebroker.protocol.letters import Letter
-from activebroker.records.block import Decoded
+from activebroker.records.block import Decoded, DecodedJson
 from activebroker.records.pushdown import MOST_PARTS, raw_names
 from activebroker.records.target import target_of
 from predicate_extract import FALSE, TRUE, Or, Predicate
@@ -110,10 +111,13 @@ class Numbered:
             stamps = np.full(len(rows), now, np.int64)
         else:  # a source may look them up only when asked
             stamps = np.fromiter(map(times.__getitem__, rows.tolist()), np.int64, len(rows))
-        arrays = [int_column(seqs), int_column(stamps), *decoded.columns]
-        columns = pa.RecordBatch.from_arrays(arrays, schema=type.batch_schema)
         deletes = self.records.tombstones
         tombstones = np.isin(rows, deletes) if len(deletes) else None
+        if isinstance(decoded, DecodedJson):
+            contents = JsonRows(len(rows), decoded.columns[0], decoded.fields)
+            return JsonBatch(self.supplier, type, seqs, stamps, contents, tombstones)
+        arrays = [int_column(seqs), int_column(stamps), *decoded.columns]
+        columns = pa.RecordBatch.from_arrays(arrays, schema=type.batch_schema)
         return Batch(self.supplier, type, columns, tombstones=tombstones)
 
     def letter(self, decoded: Decoded, source: str, index: int) -> Letter:

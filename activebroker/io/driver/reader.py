@@ -29,6 +29,7 @@ from activebroker.io.driver.suppliers import NotTaken, Suppliers, of_the_fabric
 from activebroker.io.failures import catching_panics, reading
 from activebroker.io.source import ColumnarSource, Records, Source
 from activebroker.matching import EVERYTHING
+from activebroker.matching.fields import read_by
 from activebroker.matching.interest import Paced
 from activebroker.node.inputs import SourceDriven
 from activebroker.protocol.sources import ReportIdle, StartSource
@@ -299,6 +300,7 @@ class Reader:
         """Users' own blocks get the whole type."""
         if not isinstance(block, Parsed):
             return self._type
+        block.read_paths = self._fields or read_by(self._predicate)
         if (type := block.type_for(self._type, self._fields)) is None:
             raise _Outdated
         return type

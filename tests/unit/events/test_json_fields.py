@@ -2,14 +2,22 @@
 
 import json
 import random
+from contextlib import suppress
 
 import numpy as np
 import pytest
 
 from activebroker import events
+from activebroker.core.errors import ProtocolError
 from activebroker.events import JSON, concat, dump, load
+from activebroker.events.columns import json_rows
 from activebroker.events.columns.json_text import dumps, is_json
 from activebroker.events.json_fields import MISSING, UNREADABLE, json_batch, json_fields, misfits
+from activebroker.io.driver.numbered import Numbered
+from activebroker.io.source import Records
+from activebroker.records import JsonLines, JsonMessages
+from activebroker.workers.json_packing import pack, unpack
+from predicate_extract import TRUE, Compare, Const, Field
 
 VALUES = [
     *("1", "-0", "1.0", "-0.0", "12.50", "1e22", "true", "false", "null", '"x"', '""', '"é"'),
@@ -54,6 +62,8 @@ def texts_of(batch):
 
 
 def check(batch, texts, paths):
+    if len(texts) % 2 and (packed := pack(batch)):
+        batch = unpack(batch.type, "s", bytes(packed))
     for path, field in json_fields(batch, paths).items():
         expected = [at(text, path) for text in texts]
         assert list(map(repr, field.objects())) == list(map(repr, expected))
@@ -113,6 +123,45 @@ def test_a_batch_of_columns_has_the_text_of_its_dicts(seed):
     fields = tuple(sorted(rng.sample(PATHS, 2)))
     check(made.project(fields), cut_singly(texts, fields), fields)
     check(concat([made.slice(1, len(made)), made.take([0])]), [*texts[1:], texts[0]], PATHS)
+
+
+def read(block, paths, wanted):
+    block.read_paths = paths
+    decoded = block.decode(JSON, wanted)
+    return Numbered.of(Records("p", block), "s", 0, True).batch(decoded, JSON, 0), decoded.bad
+
+
+NOT_ONE = Compare("!=", Field(("a",), (True,)), Const(1))
+
+
+@seeds
+def test_a_source_yields_the_fields_of_its_texts(seed):
+    rng = random.Random(seed)
+    texts, paths = [*drawn_texts(rng), b'{"a":2}'], rng.sample(PATHS, 3)
+    block = JsonMessages(texts) if seed % 2 else JsonLines(b"\n".join(texts))
+    batch, _ = read(block, paths, NOT_ONE)
+    check(batch, [texts[seq].strip() for seq in batch.seqs], paths)
+    assert read(block, paths, TRUE) == read(block, None, TRUE)
+
+
+def test_the_fields_of_a_source_reach_a_worker_without_parsing_or_writing(monkeypatch):
+    monkeypatch.delattr(json_rows, "parse_fields")
+    monkeypatch.delattr(json_rows.JsonRows, "texts")
+    lines = b'{"a":2,"b":{"c":"x"},"d":0}\n{"a":1}\n{bad}\n' * 40
+    batch, _ = read(JsonLines(lines), paths := (("a",), ("b", "c")), NOT_ONE)
+    batch = batch.filter(batch.seqs % 3 == 0).project(paths)
+    made = json_batch(batch, {"e": json_fields(batch, paths)["a",]}, batch)
+    fields = json_fields(unpack(JSON, "s", bytes(pack(made))), [("b", "c"), ("e",)])
+    assert [each.objects() for each in fields.values()] == [["x"] * 40, [2] * 40]
+
+
+def test_damaged_columns_from_a_worker_are_refused_or_harmless():
+    batch = events.json_batch([b'{"a":1}'] * 4, "s", 0, 0)
+    data = bytes(pack(json_batch(batch, {"b": [1, 2.5, [3], None], "c": {"d": ["x"] * 4}}, batch)))
+    for place in range(0, len(data), 3):
+        with suppress(ProtocolError):
+            made = unpack(JSON, "s", data[:place] + b"\x7f" + data[place + 1 :])
+            assert made.take([1, 2]).nbytes < len(data)
 
 
 def test_a_reader_that_changes_a_value_affects_no_other():
