@@ -21,6 +21,7 @@ from activebroker.events.columns.checking import Layout
 from activebroker.events.columns.json_field import INTEGER, OTHER, TYPES, UNKNOWN, JsonField
 from activebroker.events.columns.json_rows import JsonRows, Members
 from activebroker.events.columns.partial import Wanted
+from activebroker.events.wire import _MALFORMED
 from predicate_extract.algebra.projection import Path
 
 _MARK = b"J"  # which begins no batch of `dump`
@@ -104,14 +105,7 @@ def unpack(type: EventType, supplier: str, data: bytes) -> Batch:
         members = None if packed.members is None else _members(packed.members, count)
         _require(type.whole is JSON and (not parsed or () in parsed))
         _require(members is not None if base is None else not base.null_count)
-    except (
-        *decoding.UNDECODABLE,
-        pa.ArrowException,
-        ValueError,
-        LookupError,
-        OSError,
-        EOFError,
-    ) as error:
+    except _MALFORMED as error:
         raise ProtocolError(f"a batch of JSON columns is malformed: {error}") from error
     rows = JsonRows(count, base, parsed, tuple(map(_wanted, packed.cuts)), members)
     return JsonBatch(supplier, type, seqs, times, rows, tombstones)

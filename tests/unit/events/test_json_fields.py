@@ -28,7 +28,10 @@ RARE = ["NaN", "[1e999]", "-Infinity", r'"\ud800"', "9" * 4301, "[" * 250 + "]" 
 BROKEN = [b"", b"[1]", b'{"z":"\xff","a":1}', b'{"a":"}', b'{"}', b"{}{}", b' {"a":1} ', b"{,}"]
 KEYS = ["a", "b", "c", "a.b", r"\u0061", r"q\""]
 PATHS = [("a",), ("b",), ("c",), ("a", "a"), ("a", "b"), ("b", "a", "b"), ("a.b",), ('q"',)]
-seeds = pytest.mark.parametrize("seed", range(20))
+
+
+def seeds(test):
+    return pytest.mark.slow(sample=6, ci=2)(pytest.mark.parametrize("seed", range(29))(test))
 
 
 def drawn_texts(rng):
@@ -114,7 +117,7 @@ def test_a_batch_of_columns_has_the_text_of_its_dicts(seed):
     batch = batch.filter(fit)
     pools = [rng.sample(VALUES, rng.choice([1, 2, 4])) for _ in range(3)]
     x, y, z = ([json.loads(rng.choice(pool)) for _ in range(len(batch))] for pool in pools)
-    extends = batch if seed % 2 else None
+    extends = batch if rng.random() < 0.5 else None
     made = json_batch(batch, {"b": x, "a": {"a": y, "e": {}}, 'q"': z}, extends)
     texts = [
         dumps((row if extends else {}) | {"b": b, "a": {"a": a, "e": {}}, 'q"': q})
@@ -138,7 +141,7 @@ NOT_ONE = Compare("!=", Field(("a",), (True,)), Const(1))
 def test_a_source_yields_the_fields_of_its_texts(seed):
     rng = random.Random(seed)
     texts, paths = [*drawn_texts(rng), b'{"a":2}'], rng.sample(PATHS, 3)
-    block = JsonMessages(texts) if seed % 2 else JsonLines(b"\n".join(texts))
+    block = JsonMessages(texts) if rng.random() < 0.5 else JsonLines(b"\n".join(texts))
     batch, _ = read(block, paths, NOT_ONE)
     check(batch, [texts[seq].strip() for seq in batch.seqs], paths)
     assert read(block, paths, TRUE) == read(block, None, TRUE)
