@@ -17,6 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core.errors import UnknownField, suggestion
+from activebroker.events import batch as batches
 from activebroker.events.batch import Batch
 from activebroker.events.columns.containers import DictOf, OptionalKey
 from activebroker.events.columns.generated import ABSENT
@@ -25,8 +26,11 @@ from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.nested import Maybe, Struct
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.values import Either
-from activebroker.events.types import EventType
-from predicate_extract.algebra.projection import Projection, of
+from activebroker.events.json_fields import MISSING, JsonField, json_fields
+from activebroker.events.types import JSON, EventType
+from predicate_extract.algebra.projection import Path, Projection, of
+
+_MOST_DOTS = 3  # in a name that is read from columns: each dot doubles them
 
 
 @dataclass(frozen=True)
@@ -78,7 +82,41 @@ class FieldPath:
         return default if found is ABSENT else found
 
     def values(self, batch: Batch, default: Any = None) -> list[Any]:
-        """The value in each row, by way of objects; `default` also where none can be built."""
+        """The value in each row, or `default`; also where no content can be built."""
+        if (field := self.json_field(batch)) is None:
+            return self._by_objects(batch, default)
+        found = field.objects()
+        if (missing := field.missing) is not None:
+            for row in missing.nonzero()[0].tolist():
+                found[row] = default
+        if (unreadable := field.unreadable) is not None:
+            rows = unreadable.nonzero()[0].tolist()
+            for row, value in zip(rows, self._by_objects(batch.take(rows), default), strict=True):
+                found[row] = value
+        return found
+
+    @property
+    def json_paths(self) -> tuple[Path, ...]:
+        """The keys that it may mean in `Json`, by precedence; none if columns cannot tell."""
+        is_plain = self.rest is not None and not self.steps and self.rest.count(".") <= _MOST_DOTS
+        return _key_paths(self.rest) if is_plain else ()
+
+    def json_field(self, batch: Batch) -> JsonField | None:
+        """Its column, if the batch `has_json_columns`."""
+        if not has_json_columns(batch) or not (paths := self.json_paths):
+            return None
+        fields = list(json_fields(batch, paths).values())
+        first, *others = [e for e in fields if (m := e.missing) is None or not m.all()] or fields[
+            :1
+        ]
+        if not others:
+            return first
+        found = first.objects()
+        for other in others:
+            found = [b if a is MISSING else a for a, b in zip(found, other.objects(), strict=True)]
+        return JsonField.of(found)
+
+    def _by_objects(self, batch: Batch, default: Any) -> list[Any]:
         _, events, unreadable = batch.shared()
         found = [self.value(each.content, default) for each in events]
         for each in unreadable:
@@ -101,6 +139,11 @@ class ComputedField(str):
 
     def path(self, type_: EventType) -> FieldPath:
         raise NotImplementedError
+
+
+def has_json_columns(batch: Batch) -> bool:
+    """Whether a batch is of `Json`, and large enough to be read by columns."""
+    return batch.type.whole is JSON and batch.num_rows >= batches.LEAST_JSON_ROWS
 
 
 def path_of(type_: EventType, name: str, user: str = "The filter") -> FieldPath:
@@ -152,6 +195,11 @@ def _item(content: Any, key: str) -> Any:
 def _splits(name: str) -> tuple[tuple[str, str], ...]:
     dots = (at for at in reversed(range(len(name))) if name[at] == ".")
     return tuple((name[:at], name[at + 1 :]) for at in dots)
+
+
+@lru_cache(maxsize=1024)
+def _key_paths(name: str) -> tuple[Path, ...]:
+    return (name,), *((key, *path) for key, rest in _splits(name) for path in _key_paths(rest))
 
 
 @lru_cache(maxsize=1024)

@@ -6,14 +6,15 @@ import math
 import warnings
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
-from operator import attrgetter, itemgetter
+from itertools import repeat
+from operator import attrgetter, contains, itemgetter
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import ActiveBrokerError, EventRefused, FilterWarning, InvalidFilter
-from activebroker.events import Event, EventType
+from activebroker.events import JSON, Event, EventType
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.generated import ABSENT
 from activebroker.events.columns.generic import annotation_name, kind_of
@@ -25,6 +26,8 @@ from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.keyed import KeyedFilter, scale_of
 
 _FIXED = ("key", "time")  # only the class can set these
+PLAIN_KEYS = {str, int, bool, type(None)}  # hashable, and without a NaN or a negative zero
+MANY = 8  # events, from which it pays to read one field of all at a time
 
 
 class Lost(NamedTuple):
@@ -95,6 +98,7 @@ class Keys:
         self._kinds = kinds if len(kinds) == len(paths) else []
         self._float_keys = any(map(_is_float, self._kinds))
         self._get_key = _getter(cls.key, type) if fields else None
+        self._json_fields = (fields or ()) if type.whole is JSON else ()
         name, kind = cls.time, None
         self._get_time = attrgetter("time") if name is None else _getter(name, type)
         if name is not None:
@@ -119,6 +123,8 @@ class Keys:
                 times = list(map(in_utc, times)) if self._zoned else times
                 if not (times and (is_never(last := max(times)) or self._is_unfit(last))):
                     return Read(events, keys, times, [])
+        if self._json_fields and len(events) >= MANY and (found := self._read_json(events)):
+            return found
         good: list[Event] = []
         keys, times = [], []
         lost: list[Lost] = []
@@ -133,6 +139,23 @@ class Keys:
                 keys.append(key)
                 times.append(time)
         return Read(good, keys, times if self._timed else [], lost)
+
+    def _read_json(self, events: list[Event]) -> Read | None:
+        """Read the keys and times of JSON objects field by field; None if one is irregular."""
+        contents = [event.content for event in events]
+        try:
+            columns = [_items(contents, name) for name in self._json_fields]
+            times = list(map(self._get_time, events)) if self._timed else []
+            if not all(PLAIN_KEYS.issuperset(map(type, column)) for column in columns):
+                return None
+            if times:
+                if set(map(type, times)) - {int, float} or math.isnan(sum(times)):
+                    return None
+                self._time_of(events[times.index(max(times))])
+        except (LookupError, TypeError, OverflowError, ActiveBrokerError):
+            return None
+        keys = columns[0] if isinstance(self._cls.key, str) else list(zip(*columns, strict=True))
+        return Read(events, keys, times, [])
 
     def reconfigured(self) -> None:
         """The filter's parameters have changed."""
@@ -315,6 +338,18 @@ def _getter(key: str | Sequence[str], type: EventType) -> Callable[[Event], Any]
     if isinstance(key, str) or len(names) > 1:
         return get
     return lambda event: (get(event),)
+
+
+def _items(contents: list[Any], name: str) -> list[Any]:
+    """The field of each JSON object. Raises LookupError or TypeError if one lacks it, or if a key
+    with dots takes precedence."""
+    keys = name.split(".")
+    for depth, key in enumerate(keys):
+        for end in range(depth + 2, len(keys) + 1):
+            if any(map(contains, contents, repeat(".".join(keys[depth:end])))):
+                raise KeyError(name)
+        contents = list(map(itemgetter(key), contents))
+    return contents
 
 
 def _required(content: Any, name: str, path: FieldPath) -> Any:

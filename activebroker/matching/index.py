@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import Generic, TypeVar
 
 import numpy as np
 from msgspec import Struct
 
 from activebroker.events import Batch
+from activebroker.events.json_fields import json_fields
+from activebroker.events.paths import has_json_columns
 from activebroker.events.slices import SHORT
 from activebroker.events.small_batch import FEW, TICK, SmallBatch
+from activebroker.filters.json_masks import MOST_PATHS, ROWS_PER_CONDITION, json_mask, json_paths
 from activebroker.matching.operands import Columns, Objects, documents, has_documents, lists_of
 from activebroker.matching.runs import Ints
 from activebroker.matching.sieve.sieve import ENOUGH, Sieve, weight
@@ -23,6 +26,7 @@ from predicate_extract import Always, Predicate
 K = TypeVar("K", bound=Hashable)
 
 SKIPPED = 1000  # rows that cost less to evaluate for nothing than a batch without them to make
+IN_TURN = 32  # predicates, up to which the columns of `Json` are quicker than the tree
 STEPS = 1000  # through the tree, which cost what the table does for a batch of any size
 
 
@@ -157,7 +161,7 @@ class Index(Generic[K]):
         if batch.type.untyped:
             if (sieve := self.sieve) is not None:
                 return self._sifted(sieve, batch, shared)
-            return self._of_objects(batch, Objects(batch, shared))
+            return self._of_json(batch) or self._of_objects(batch, Objects(batch, shared))
         if self._prefers_tree(batch) and (lists := lists_of(batch, self._reads)) is not None:
             by = self.tree.owners
             short = by.rows(lists[by.field]) if by is not None and by.field in lists else None
@@ -220,6 +224,23 @@ class Index(Generic[K]):
         objects = Objects(batch, shared, real=True)
         rows = ((row, content, replace(header), None) for row, content, header in objects)
         return self._parted(batch, *sieve.select(rows, len(batch), []), objects.unreadable)
+
+    def _of_json(self, batch: Batch) -> Split[K] | None:
+        """Ask a few predicates in turn on the columns of `Json`; None if the tree is needed."""
+        few = min(IN_TURN, len(batch) // (4 * ROWS_PER_CONDITION))
+        if len(self._predicates) > few or not has_json_columns(batch):
+            return None
+        paths = list(map(json_paths, self._predicates.values()))
+        if not all(paths) or len(distinct := set(chain(*paths))) > MOST_PATHS:
+            return None
+        json_fields(batch, distinct)  # in one pass
+        rest = self._of_always(batch)
+        for key, predicate in self._predicates.items():
+            if (found := json_mask(batch, predicate)) is None:
+                return None
+            if len(rows := np.flatnonzero(found.keep)):
+                rest[key] = Selected(rows, found.raised is None or not found.raised.any())
+        return {}, rest
 
     def _of_objects(self, batch: Batch, objects: Objects) -> Split[K]:
         tree = self.tree

@@ -9,8 +9,10 @@ import numpy as np
 from msgspec import Struct
 
 from activebroker.events import Batch
+from activebroker.events.paths import has_json_columns
 from activebroker.events.slices import SHORT, Rows, take_each
 from activebroker.events.small_batch import Ints
+from activebroker.filters.json_masks import json_mask
 from activebroker.matching.assumptions import Assumptions, undecided
 from activebroker.matching.chunk import Chunk, taken
 from activebroker.matching.index import Index, Selected
@@ -28,6 +30,7 @@ from activebroker.matching.operands import (
 from activebroker.matching.sieve.sieve import is_search, sieve_of
 from predicate_extract import TRUE, Always, Predicate
 from predicate_extract.algebra.lookups import using_keys
+from predicate_extract.backends.columns import Bools, Mask
 
 SIFTED = 64  # rows, which pay for making a sieve
 
@@ -73,6 +76,9 @@ class Selection:
         onward = interest.onward != EVERYTHING.onward
         if predicate is None or undecided(batch.type, interest.assumes):
             return Selected(range(len(batch)), False)
+        found = _json_mask(batch, predicate)
+        if found and (after := _json_mask(batch, further) if onward else found):
+            return _selected(found.true & after.keep, found)
         if has_objects(batch, lambda: needs_content(predicate) or needs_content(further)):
             answers = self._answers(predicate)
             if onward and answers:
@@ -82,9 +88,7 @@ class Selection:
         columns = Columns(batch)
         found = columns.mask(predicate)
         keep = found.true & columns.mask(further).keep if onward else found.true
-        if found.raised is None or not found.raised.any():
-            return Selected(np.flatnonzero(keep), True)
-        return Selected(np.flatnonzero(keep | found.raised), False)
+        return _selected(keep, found)
 
     def _answers(self, predicate: Predicate) -> dict[int, bool | None]:
         batch = self._chunk.batch
@@ -97,6 +101,21 @@ class Selection:
             return {row: answer for row, _, answer in ranked} | dict.fromkeys(bad)
         self._objects = self._objects or Objects(batch)
         return self._objects.answers(predicate)
+
+
+def _json_mask(batch: Batch, predicate: Predicate) -> Mask | None:
+    """None unless the batch is of `Json`, and its columns are the cheapest way."""
+    if not has_json_columns(batch):
+        return None
+    if isinstance(decided := for_origin(predicate, batch), Always):  # nothing is parsed
+        return Mask(np.full(len(batch), decided.value), None)
+    return None if is_search(predicate) else json_mask(batch, decided)
+
+
+def _selected(keep: Bools, found: Mask) -> Selected:
+    if found.raised is None or not found.raised.any():
+        return Selected(np.flatnonzero(keep), True)
+    return Selected(np.flatnonzero(keep | found.raised), False)
 
 
 def select(chunk: Chunk, interest: Interest) -> Chunk | None:
@@ -116,6 +135,8 @@ def certainly(batch: Batch, interest: Interest) -> np.ndarray | None:
     """For each row, whether an interest's own predicate is true; None if that is undecided."""
     if (predicate := interest.predicate) is None or undecided(batch.type, interest.assumes):
         return None
+    if found := _json_mask(batch, predicate):
+        return found.true
     if has_objects(batch, lambda: needs_content(predicate)):
         answers = Selection(Chunk(batch))._answers(predicate)
         return np.array([bool(answers.get(row)) for row in range(len(batch))])

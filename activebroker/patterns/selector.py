@@ -20,14 +20,16 @@ import pyarrow as pa
 
 from activebroker.events import ANY, Batch, concat
 from activebroker.events.columns.containers import OptionalKey
-from activebroker.events.paths import FieldPath, path_of
+from activebroker.events.json_fields import json_fields
+from activebroker.events.paths import FieldPath, has_json_columns, path_of
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.key_function import KeyFunction
 from activebroker.filters.event_time.operator import Context, Operator, key_function_of
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.filter import truth
-from activebroker.filters.key_selector import normal
+from activebroker.filters.json_masks import json_mask, json_paths
+from activebroker.filters.key_selector import PLAIN_KEYS, normal
 from activebroker.matching.operands import Columns
 from activebroker.patterns.analysis import Tests
 from activebroker.patterns.automaton import ANY_EVENT
@@ -166,7 +168,8 @@ class Selector:
         columns = [_values(batch, path) for path in paths]
         keys = columns[0] if len(fields) == 1 else list(zip(*columns, strict=True))
         if self._open_keys[parent]:
-            return list(map(_hashable, keys))
+            is_plain = all(PLAIN_KEYS.issuperset(map(type, column)) for column in columns)
+            return keys if is_plain else list(map(_hashable, keys))
         floats = any(each.kind and pa.types.is_floating(each.kind.arrow) for each in paths)
         return list(map(normal, keys)) if floats else keys
 
@@ -193,13 +196,19 @@ def _on_columns(
     batch: Batch, own: list[_Condition]
 ) -> tuple[Ints, list[tuple[_Condition, Bools | None]]]:
     """The conditions that each row may satisfy; and where Python decides one (None: all rows)."""
-    if batch.type.untyped or isinstance(batch, SmallBatch):
+    if is_json := has_json_columns(batch):  # parsed in one pass
+        json_fields(batch, {path for each in own for path in json_paths(each.predicate)})
+    elif batch.type.untyped or isinstance(batch, SmallBatch):
         every = np.full(len(batch), sum(each.bit for each in own), np.int64)
         return every, [(each, None) for each in own]
     bits, columns = np.zeros(len(batch), np.int64), Columns(batch)
     unsure: list[tuple[_Condition, Bools | None]] = []
     for each in own:
-        mask = columns.mask(each.predicate)
+        mask = json_mask(batch, each.predicate) if is_json else columns.mask(each.predicate)
+        if mask is None:
+            bits |= each.bit
+            unsure.append((each, None))
+            continue
         np.bitwise_or(bits, each.bit, out=bits, where=mask.keep)
         where = mask.raised if each.exact else mask.keep
         if where is not None and each.step.history is None and where.any():

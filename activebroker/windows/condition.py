@@ -23,6 +23,7 @@ from activebroker.filters.event_time.ordered import (
 )
 from activebroker.filters.event_time.timescale import Mask
 from activebroker.filters.filter import FunctionFilter, truth
+from activebroker.filters.json_masks import json_mask
 from activebroker.filters.shipping.analysis import analyse
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.validation import check_function
@@ -34,6 +35,7 @@ from activebroker.matching.operands import Columns
 from predicate_extract import TRUE, Extraction, Predicate, PredicateError
 from predicate_extract.algebra.header import reader
 from predicate_extract.algebra.projection import read_by
+from predicate_extract.backends import columns
 
 Test = Callable[[Any], object] | str  # a function of the content, or a predicate as JSON
 
@@ -165,10 +167,9 @@ class Condition:
         lacks = not batch.type.has(self._needs)
         if lacks and self._earlier is not None:
             return self._earlier.mask(batch, start, errors)
-        if lacks or self._type.untyped or isinstance(batch, SmallBatch):
+        if lacks or (found := self._on_columns(batch)) is None:
             chosen, unsure = np.zeros(len(batch), np.bool_), list(range(len(batch)))
         else:
-            found = Columns(batch).mask(self._predicate)
             doubts = found.raised if self._exact else found.keep
             if doubts is None or not doubts.any():
                 return found.true
@@ -182,6 +183,11 @@ class Condition:
             except BaseException as error:  # noqa: BLE001 - user code
                 errors[start + row] = error
         return chosen
+
+    def _on_columns(self, batch: Batch) -> columns.Mask | None:
+        if self._type.untyped:
+            return json_mask(batch, self._predicate)
+        return None if isinstance(batch, SmallBatch) else Columns(batch).mask(self._predicate)
 
     def _counts(self, event: Event[Any]) -> bool:
         try:

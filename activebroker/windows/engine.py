@@ -11,8 +11,8 @@ import numpy as np
 from activebroker.core.errors import TooManyKeys
 from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.state.format import loads
-from activebroker.windows.fields import Values
-from activebroker.windows.folds import Folder, Scan, Step, scan
+from activebroker.windows.fields import Array, Values
+from activebroker.windows.folds import BuiltInFolder, Folder, Scan, Step, fold_all, scan
 from activebroker.windows.grid import Grid
 from activebroker.windows.keys import Keys
 from activebroker.windows.layouts import Layout, Part, fitted, layout_of
@@ -22,6 +22,7 @@ from activebroker.windows.stores import GridStore, Plan, Rows, Store, taken
 
 MOST_PAIRS = 1 << 20  # of a row and a window, at a time
 SCANNED = 1024  # rows at a time with folds: after one that raises, the rest is planned again
+FOLDED = 32  # rows, from which numpy is quicker than a step for each
 
 Lose = Callable[[int, BaseException], None]  # takes the index of an event
 
@@ -53,18 +54,46 @@ class Engine:
         self._tables = {n: (s, Segments(s.slots)) for n, s in zip(names, self._stores, strict=True)}
         folders = {i: each for i, each in enumerate(reducers) if isinstance(each, Folder)}
         self._folds = sorted(folders, key=lambda i: folders[i].may_mutate)  # those can't be undone
-        self._most = max(1, min(MOST_PAIRS // store.overlap, SCANNED if self._folds else 1 << 30))
+        built_in = {i: each for i, each in folders.items() if isinstance(each, BuiltInFolder)}
+        self._built_in = built_in if len(built_in) == len(folders) else {}
+        self._most = max(1, MOST_PAIRS // store.overlap)
 
     def add(self, rows: Rows, lose: Lose) -> None:
-        waiting = [rows]  # the next one last
-        if len(rows) > self._most:
-            starts = range(0, len(rows), self._most)
-            waiting = [rows.part(start, start + self._most) for start in reversed(starts)]
         with np.errstate(all="ignore"):  # NaN and infinity are values
-            while waiting:
-                rows = waiting.pop()
-                self.advance(rows.times[0].item())
-                waiting += reversed(self._try(rows, lose))
+            for part in _parts(rows, self._most):
+                if self._built_in and len(part) >= FOLDED and self._fold(part, lose):
+                    continue
+                waiting = _parts(part, SCANNED)[::-1] if self._folds else [part]  # the next is last
+                while waiting:
+                    rows = waiting.pop()
+                    self.advance(rows.times[0].item())
+                    waiting += reversed(self._try(rows, lose))
+
+    def _fold(self, rows: Rows, lose: Lose) -> bool:
+        """Add rows without a step in Python for each. False, with none added, if they need that."""
+        if rows.merge:
+            return False
+        self.advance(rows.times[0].item())
+        store, lost = self._store, dict[int, BaseException]()
+        while len(rows) and self._has_room(plan := store.plan(rows), len(lost)):
+            folded = {}
+            for index, folder in self._built_in.items():
+                if (refusals := folder.refusals(rows.values[index])) is None:
+                    return False
+                if refusals:  # these open no window, so the others need a new plan
+                    lost.update((rows.index(row), error) for row, error in refusals.items())
+                    rows = rows.take(np.delete(np.arange(len(rows)), list(refusals)))
+                    break
+                before, values = self._operands(index, rows, plan)
+                if (after := fold_all(folder, before, plan.groups, values)) is None:
+                    return False
+                folded[index] = after
+            else:
+                self._apply(store, rows, plan, folded=folded)
+                for index in sorted(lost):
+                    lose(index, lost[index])
+                return True
+        return False
 
     def _try(self, rows: Rows, lose: Lose) -> list[Rows]:
         """Add rows, and return those that are left."""
@@ -89,8 +118,8 @@ class Engine:
         lose(rows.index(bad), scanned.error)
         return [rows.part(bad + 1, len(rows))] if bad + 1 < len(rows) else []
 
-    def _has_room(self, plan: Plan) -> bool:
-        if not (new := len(plan.new)):
+    def _has_room(self, plan: Plan, more: int = 0) -> bool:
+        if not (new := len(plan.new) + more):
             return True
         needed = len(self._store.slots) + new
         if self._merged is not None:  # each pane may open all of its windows
@@ -108,18 +137,27 @@ class Engine:
         self._store.slots.changed[plan.slots[plan.slots >= 0]] = True  # even by a step that raises
         for index in self._folds:
             folder: Any = self._reducers[index]
-            before = self._store.slots.table.states[index][0][plan.slots]
-            before[plan.new] = None
-            values = (
-                rows.values[index] if plan.rows is None else taken(rows.values[index], plan.rows)
-            )
+            before, values = self._operands(index, rows, plan)
             if rows.merge:
                 work.append((folder, partial(_merged, folder.combine), before, values[0].tolist()))
             else:
                 work.append((folder, folder.step, before, values.listed()))
         return scan(work, plan.groups.tolist())
 
-    def _apply(self, store: Store, rows: Rows, plan: Plan, scanned: Scan | None = None) -> None:
+    def _operands(self, index: int, rows: Rows, plan: Plan) -> tuple[Array, Any]:
+        """A copy of a fold's accumulators by group, and its values by pair."""
+        before, values = self._store.slots.table.states[index][0][plan.slots], rows.values[index]
+        before[plan.new] = None
+        return before, values if plan.rows is None else taken(values, plan.rows)
+
+    def _apply(
+        self,
+        store: Store,
+        rows: Rows,
+        plan: Plan,
+        scanned: Scan | None = None,
+        folded: Mapping[int, Array] = {},
+    ) -> None:
         slots = store.commit(rows, plan)
         store.slots.changed[plan.slots] = True
         values, times, suppliers = rows.values, rows.times, rows.suppliers
@@ -127,11 +165,14 @@ class Engine:
             values, times = [taken(each, plan.rows) for each in values], times[plan.rows]
             suppliers = None if suppliers is None else suppliers[plan.rows]
         if scanned is not None:
-            folded = dict(zip(self._folds, scanned.values(len(slots)), strict=True))
-            values = [folded.get(index, each) for index, each in enumerate(values)]
+            by_row = dict(zip(self._folds, scanned.values(len(slots)), strict=True))
+            values = [by_row.get(index, each) for index, each in enumerate(values)]
         states = store.slots.table.states
-        for reducer, state, own in zip(self._reducers, states, values, strict=True):
-            if rows.merge and (scanned is None or not isinstance(reducer, Folder)):
+        for index, reducer in enumerate(self._reducers):
+            state, own = states[index], values[index]
+            if index in folded:
+                state[0][plan.slots] = folded[index]
+            elif rows.merge and (scanned is None or not isinstance(reducer, Folder)):
                 reducer.merge(state, slots, own, suppliers)
             elif own is None or own.valid is None or not reducer.skips_nulls:
                 reducer.add(state, slots, own, times)
@@ -200,6 +241,12 @@ class Engine:
             if len(panes.end):
                 with np.errstate(all="ignore"):
                     self._merge(panes)
+
+
+def _parts(rows: Rows, most: int) -> list[Rows]:
+    if len(rows) <= most:
+        return [rows]
+    return [rows.part(start, start + most) for start in range(0, len(rows), most)]
 
 
 def _merged(combine: Step, held: Any, data: bytes) -> Any:

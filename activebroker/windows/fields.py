@@ -1,7 +1,7 @@
 """The fields of the input, read as numpy arrays.
 
 A flat field is read *raw*: a timestamp as its number, an enum member as its name. Anything else is
-read as the objects that a filter would see.
+read as the objects that a filter would see. Numbers of `Json` that have one type stay in arrays.
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ from activebroker.events import EventType, Unreadable
 from activebroker.events.batch import int_column
 from activebroker.events.columns.containers import Collection, DictOf, FixedTuple, OptionalKey
 from activebroker.events.columns.generic import annotation_of
+from activebroker.events.columns.json_field import JsonField, concat_fields
 from activebroker.events.columns.json_text import Json, JsonValue, Parsed, ParsedValue
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.nested import ListOf, Maybe, Struct
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Member
 from activebroker.events.columns.values import Either
-from activebroker.events.paths import FieldPath, path_of, present
+from activebroker.events.json_fields import json_fields
+from activebroker.events.paths import FieldPath, has_json_columns, path_of, present
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Mask
@@ -113,6 +115,40 @@ class Picked:
         parts = [each.lists[2 + each.type.field_names.index(name)] for each in batches]
         return self._pick(list(chain.from_iterable(parts)))
 
+    def json_column(self, path: FieldPath) -> pa.Array | None:
+        """A field of `Json` that has one type in all batches; null where it is None or missing."""
+        if not self._has_json(path):
+            return None
+        if (key := (path.rest, "column")) not in self._cache:
+            parts = [
+                path.json_field(e) or JsonField.of(path.values(e)) for e in self.events.batches
+            ]
+            is_regular = all(e.irregular is None for e in parts)
+            is_regular &= len({each.values.type for each in parts} - {pa.null()}) == 1
+            self._cache[key] = concat_fields(parts).values if is_regular else None
+        whole = self._cache[key]
+        return whole if whole is None or self.rows is None else whole.take(self._taken)
+
+    def values(self, path: FieldPath) -> list[Any]:
+        """A field that has no declared column. Raises as `contents` does."""
+        if not self._has_json(path):
+            return list(map(path.value, self.contents()))
+        if (key := (path.rest, "values")) not in self._cache:
+            self._cache[key] = list(chain.from_iterable(map(path.values, self.events.batches)))
+        return self._pick(self._cache[key])
+
+    def _has_json(self, path: FieldPath) -> bool:
+        """Whether a batch has columns for a field of `Json`, and every row can be decoded."""
+        if "json" not in self._cache:
+            batches = self.events.batches
+            self._cache["json"] = any(map(has_json_columns, batches)) and all(
+                json_fields(each, [()])[()].unreadable is None
+                if has_json_columns(each)
+                else not each.shared()[2]
+                for each in batches
+            )
+        return bool(self._cache["json"] and path.json_paths)
+
     def contents(self) -> list[Any]:
         """Raises what decoding one of them has raised."""
         if (whole := self._cache.get(None)) is None:
@@ -178,6 +214,8 @@ class Field:
         self.dtype = np.dtype(_DTYPES.get(self._words, object))
 
     def read(self, picked: Picked) -> Values:
+        if self.kind is None and (column := picked.json_column(self.path)) is not None:
+            return json_values(column)
         if not self.raw or picked.is_listed:
             return self._of_items(self.listed(picked))
         if self._words is not None and (rows := picked.rows) is not None:
@@ -188,7 +226,7 @@ class Field:
         if self.name is None:
             return picked.contents()
         if self._stored is None and not self.raw:
-            return list(map(self.path.value, picked.contents()))
+            return picked.values(self.path)
         if picked.is_listed:
             return picked.listed(self.path.steps[0])
         if self.raw:
@@ -219,6 +257,13 @@ class Field:
         if valid is not None:
             items = [0 if each is None else each for each in items]
         return Values(np.array(items, self.dtype), valid)
+
+
+def json_values(column: pa.Array) -> Values:
+    valid = column.is_valid().to_numpy(zero_copy_only=False) if column.null_count else None
+    if valid is not None and column.type in _DTYPES:
+        column = column.fill_null(np.zeros(1, _DTYPES[column.type]).item())
+    return Values(column.to_numpy(zero_copy_only=False), valid)
 
 
 def _words(arrow: pa.DataType) -> pa.DataType | None:

@@ -59,9 +59,9 @@ class Function:
         field = self._field(type_)
         if field.kind is None:
             total = Parsed if field.annotation is Parsed else Json
-            return folds.total(field, optional(float) if mean else total, mean)
+            return folds.ObjectTotal(field, optional(float) if mean else total, mean)
         if not field.raw and not pa.types.is_nested(field.arrow):  # an optional key of a dict
-            return folds.total(field, optional(float if mean else field.annotation), mean)
+            return folds.ObjectTotal(field, optional(float if mean else field.annotation), mean)
         if field.arrow == pa.float64():
             return reducers.Total(field, mean)
         if field.arrow in (pa.int64(), pa.bool_(), pa.duration("us")):
@@ -78,11 +78,11 @@ class Function:
         ):
             raise self._unfit(field, "values that have an order, as those of an IntEnum do")
         if kind is None or isinstance(kind, Member | Spelled):
-            return folds.extreme(self._field(type_, raw=False), annotation, greatest)
+            return folds.ObjectExtreme(self._field(type_, raw=False), annotation, greatest)
         if pa.types.is_nested(field.arrow):
             raise self._unfit(field, "single values")
         if not field.raw:
-            return folds.extreme(field, annotation, greatest)
+            return folds.ObjectExtreme(field, annotation, greatest)
         return reducers.Extreme(field, greatest)
 
     def __repr__(self) -> str:

@@ -16,7 +16,8 @@ import pyarrow as pa
 
 from activebroker.events.batch import int_column
 from activebroker.events.small_batch import Ints
-from activebroker.windows.fields import Array, Field, Picked, Values, objects
+from activebroker.filters.key_selector import PLAIN_KEYS
+from activebroker.windows.fields import Array, Field, Picked, Values, json_values, objects
 from activebroker.windows.vocabulary import Vocabulary
 
 NAN = ...  # stands for NaN in a key or a set: it equals itself, also after pickling
@@ -48,7 +49,7 @@ class Keys(NamedTuple):
     def at(self, rows: Ints) -> Array:
         return self.distinct[self.codes[rows]] if self.each is None else self.each[rows]
 
-    def take(self, rows: slice) -> Keys:
+    def take(self, rows: Ints) -> Keys:
         codes, used = factorized(self.codes[rows])
         return Keys(codes, self.distinct[used], None if self.each is None else self.each[rows])
 
@@ -63,6 +64,10 @@ class KeyReader:
         fields = self._fields
         if not fields:
             return Keys(np.zeros(len(picked), np.int64), objects([()]))
+        if len(picked) > FEW and all(each.kind is None for each in fields):
+            columns = [picked.json_column(each.path) for each in fields]
+            if all(each is not None and each.type != pa.float64() for each in columns):
+                return Keys(*self._encode(columns, None))
         if picked.is_listed or len(picked) <= FEW or not all(each.raw for each in fields):
             lists = [_canonical(each, each.listed(picked)) for each in fields]
             return Keys.of(lists[0] if len(lists) == 1 else list(zip(*lists, strict=True)))
@@ -117,16 +122,17 @@ def _floats(field: Field) -> bool:
 
 
 def _canonical(field: Field, items: list[Any]) -> list[Any]:
-    return list(map(canonical, items)) if _floats(field) else items
+    has_floats = _floats(field) and not PLAIN_KEYS.issuperset(map(type, items))
+    return list(map(canonical, items)) if has_floats else items
 
 
 def _encoded(field: Field, column: pa.Array) -> tuple[Ints, Array]:
-    if _floats(field):
+    if field.arrow == pa.float64():
         data, valid = field.of_column(column)
         same = np.where(np.isnan(data), np.nan, data + 0.0)
         column = pa.array(same, mask=None if valid is None else ~valid)
     coded = column.dictionary_encode(null_encoding="encode")
-    distinct = field.of_column(coded.dictionary)
+    distinct = (json_values if field.kind is None else field.of_column)(coded.dictionary)
     if _floats(field) or distinct.valid is not None:
         distinct = Values(objects(_canonical(field, distinct.listed())))
     return coded.indices.to_numpy().astype(np.int64), distinct.data.astype(object, copy=False)

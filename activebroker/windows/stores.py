@@ -46,13 +46,15 @@ class Rows:
         return row if self.indices is None else int(self.indices[row])
 
     def part(self, start: int, stop: int) -> Rows:
-        rows = slice(start, min(stop, len(self)))
+        return self.take(np.arange(start, min(stop, len(self))))
+
+    def take(self, rows: Ints) -> Rows:
         return Rows(
             self.times[rows],
             self.numbers[rows],
             self.keys.take(rows),
             [taken(each, rows) for each in self.values],
-            np.arange(rows.start, rows.stop) if self.indices is None else self.indices[rows],
+            rows if self.indices is None else self.indices[rows],
             self.merge,
             None if self.lasts is None else self.lasts[rows],
             None if self.suppliers is None else self.suppliers[rows],

@@ -4,7 +4,9 @@ are tombstones."""
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -12,6 +14,8 @@ import numpy as np
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import EventRefused, LateEvent
 from activebroker.events import Batch
+from activebroker.events.json_fields import json_fields
+from activebroker.events.paths import has_json_columns, path_of
 from activebroker.filters.aligned.aligner import Released
 from activebroker.filters.aligned.evaluator import Evaluator, inputs_of, operator_of
 from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Timing
@@ -19,6 +23,7 @@ from activebroker.filters.aligned.waiting import TIMELESS, Run
 from activebroker.filters.event_time.absent_fields import AbsentFields
 from activebroker.filters.event_time.ordered import Ordered, Verdicts
 from activebroker.filters.event_time.timescale import Time, values_of
+from activebroker.filters.json_masks import json_paths
 from activebroker.filters.runners.fast_paths import sketch_of
 from activebroker.filters.runners.late_events import LateEvents
 from activebroker.filters.runners.migration import Migration
@@ -27,6 +32,8 @@ from activebroker.filters.runners.runner import FilterRunner
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.format import dumps, loads
+from predicate_extract import Predicate, PredicateFormatError
+from predicate_extract.algebra.projection import Path
 
 NOT_REPLAYED = "Its time has passed, so a replay cannot add it to the results."
 DELETION = (
@@ -50,6 +57,18 @@ class OperatorRunner(AlignedRunner):
         )
         self._late = LateEvents(channel, envelope.name)
         self._absent = AbsentFields(operator, inputs)
+
+    def _parse(self, parent: str, batch: Batch) -> None:
+        if has_json_columns(batch):
+            names = self.timing.fields[parent], *operator_of(self.payload)._named_fields(parent)
+            fields = (path_of(batch.type, name) for name in names if name is not None)
+            json_fields(batch, {*self._tested, *(p for field in fields for p in field.json_paths)})
+
+    @cached_property
+    def _tested(self) -> list[Path]:
+        with suppress(PredicateFormatError):  # as of a later release
+            return json_paths(Predicate.from_json(self._envelope.predicate))
+        return []
 
     def consumer(self, lane: str) -> Consumer:
         return EvaluationConsumer(self, lane or self._name)

@@ -192,6 +192,7 @@ class AlignedRunner(FilterRunner):
             for each in misfits:
                 self._fail(result, each.error, item.supplier, each.seq, each.content)
             if len(batch := payload.own(batch)):
+                self._parse(parent, batch)
                 times, valid = self.timing.scale.read(batch, self.timing.fields[parent])
                 if self._units.is_active and self.timing.scale.kind in ("int", "float"):
                     known = times if valid is None else times[valid]
@@ -199,6 +200,9 @@ class AlignedRunner(FilterRunner):
                 wanted = self.select(self._envelope, item)
                 if (overtaken := aligner.add(name, batch, times, valid, wanted)) is not None:
                     result.note_gap(Cause.SWITCHED, batch.supplier, overtaken.seqs.tolist())
+
+    def _parse(self, parent: str, batch: Batch) -> None:
+        """Parse in one pass the fields of `Json` that will be read as columns."""
 
     @cached_property
     def _units(self) -> UnitCheck:

@@ -75,6 +75,10 @@ class _Call(FieldPath):
     key: KeyFunction
     is_free: bool  # the results may hold any object
 
+    @property
+    def json_paths(self) -> tuple[()]:
+        return ()
+
     def value(self, content: Any, default: Any = None) -> Any:
         """Raises what the function raises, and EventRefused."""
         try:

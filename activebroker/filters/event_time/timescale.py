@@ -17,8 +17,9 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events import Batch, EventType
 from activebroker.events.columns.generic import annotation_name
 from activebroker.events.columns.temporal import timestamp_of_text
-from activebroker.events.paths import find_path, path_of
+from activebroker.events.paths import FieldPath, find_path, path_of
 from activebroker.events.small_batch import SmallBatch
+from activebroker.filters.event_time.iso_times import iso_seconds
 from activebroker.filters.event_time.settings import PER_SECOND, Watermark
 
 Time = int | float
@@ -174,12 +175,30 @@ class TimeScale:
         if (path := find_path(batch.type, field)) is None:
             return self.of_values([None] * len(batch))
         if not path.is_column:
+            if self.kind == "float" and (parsed := path.json_field(batch)) is not None:
+                return self._of_json(parsed.values, batch, path)
             return self.of_values(path.values(batch))
         if isinstance(batch, SmallBatch):
             return self.of_values(batch.lists[2 + batch.type.field_names.index(path.steps[0])])
         if self.is_native((column := path.column(batch.columns)).type):
             return self.of_column(column)
         return self.of_values(path.values(batch))
+
+    def _of_json(
+        self, column: pa.Array, batch: Batch, path: FieldPath
+    ) -> tuple[Times, Mask | None]:
+        """Python decides on the rows for which the column has no valid time."""
+        if column.type == pa.string() and self.unit == "s":
+            times = iso_seconds(column)
+        elif self.is_native(column.type):
+            times = column.to_numpy(zero_copy_only=False).astype(np.float64)
+        else:
+            return self.of_values(path.values(batch))
+        valid = np.abs(times) < self.last
+        if len(rows := np.flatnonzero(~valid)):
+            times[rows], found = self.of_values(path.values(batch.take(rows)))
+            valid[rows] = True if found is None else found
+        return times, None if valid.all() else valid
 
     @staticmethod
     def is_native(type: pa.DataType) -> bool:
@@ -212,6 +231,6 @@ class TimeScale:
 
 
 def values_of(batch: Batch, field: str) -> list[Any]:
-    """A field of each content, by way of objects; None where there is no such field."""
+    """A field of each content; None where there is no such field."""
     path = find_path(batch.type, field)
     return [None] * len(batch) if path is None else path.values(batch)
