@@ -360,7 +360,8 @@ class Batch:
 
     def _json_part(self, rows: Rows) -> Batch:
         header = self.supplier, self.type, self.seqs[rows], self.times[rows]
-        return JsonBatch(*header, self._json_rows().take(rows), self.tombstones_at(rows))
+        contents = self._json_rows().take(rows, with_cache=len(header[2]) >= LEAST_JSON_ROWS)
+        return JsonBatch(*header, contents, self.tombstones_at(rows))
 
 
 class JsonBatch(Batch):

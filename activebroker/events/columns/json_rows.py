@@ -112,9 +112,9 @@ class JsonRows:
                 self.written = dumps_each(self.contents())
         return self.written
 
-    def take(self, rows: Rows) -> JsonRows:
+    def take(self, rows: Rows, with_cache: bool = False) -> JsonRows:
         count = len(range(self.count)[rows] if isinstance(rows, slice) else rows)
-        parsed = {path: each.take(rows) for path, each in self.parsed.items()}
+        parsed = {path: each.take(rows) for path, each in self.parsed.items() if with_cache}
         members = self.members and _take(self.members, rows)
         base, written = taken(self.base, rows), taken(self.written, rows)
         return JsonRows(count, base, parsed, self.cuts, members, written)

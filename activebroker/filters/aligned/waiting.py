@@ -145,6 +145,8 @@ class Waiting:
         heapq.heapify(self._heap)
         for run in runs:
             self._count(run, -1)
+        # A block has the text of projected JSON, which may be far smaller than what memory held.
+        runs = [replace(run, batch=run.batch and run.batch._as_text()) for run in runs]
         for some in _blocks(runs):
             key, supplier, number = min(run.place for run in some)
             sizes = sum(run.events for run in some), sum(run.nbytes for run in some)

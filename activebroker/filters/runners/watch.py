@@ -65,9 +65,9 @@ def within(
     those by supplier and sequence number. If the first one `stops` the filter, nothing follows."""
     sizes: Counter[tuple[str, int]] = Counter()
     for batch in batches:
-        seqs = batch.seqs
+        seqs, text = batch.seqs, batch._as_text()
         for first, end in pairwise([0, *(np.flatnonzero(np.diff(seqs)) + 1).tolist(), len(seqs)]):
-            sizes[batch.supplier, int(seqs[first])] += batch.slice(first, end - first).nbytes
+            sizes[batch.supplier, int(seqs[first])] += text.slice(first, end - first).nbytes
     over = {header: size for header, size in sizes.items() if size > most}
     kept = []
     for batch in batches:
