@@ -200,10 +200,17 @@ def _of_filter(instance: FilterInstance, content: Content) -> Extraction:
 def _with_transform(
     found: Extraction, content: Content, target: FilterInstance | FunctionType
 ) -> Extraction:
-    with suppress(Weaken, RecursionError, TooMuchWork), bounded(MAX_WORK):
-        followed = code_of(target) if isinstance(target, FunctionType) else target
-        return replace(found, transform=Transforms(content, followed).transform(found.stateful))
-    return found
+    try:
+        with bounded(MAX_WORK):
+            followed = code_of(target) if isinstance(target, FunctionType) else target
+            made = Transforms(content, followed).transform(found.stateful)
+    except Weaken as why:
+        made = Reason(found.first_line, found.name, why.kind, why.message, why.hint)
+    except (RecursionError, TooMuchWork):
+        made = Reason(found.first_line, found.name, "too-large", "it has too many branches")
+    if isinstance(made, Reason):
+        return replace(found, why_code=made)
+    return replace(found, transform=made)
 
 
 def _with_outputs(instance: FilterInstance, content: Content) -> Extraction:

@@ -55,7 +55,8 @@ class Extraction:
     `in_step` says that it forwards one event at most for each that it is given, at once and with
     the same header, whatever its attributes are. `outputs` are the ways in which it forwards, in
     step, if it does nothing else but raise; otherwise None. See `precondition`. `transform` is set
-    for a filter that makes other contents, if expressions say all that it does.
+    for a filter that makes other contents, if expressions say all that it does; otherwise
+    `why_code` may name the first line that prevents it.
 
     Of a filter's attributes, methods other than `__init__` set those that are `assigned`; these and
     the others that are `varying` may differ from their initial values; and the analysis has
@@ -91,6 +92,7 @@ class Extraction:
     why_all: str = ""
     used: Projection = ()
     transform: ExactTransform | None = None
+    why_code: Reason | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as a string and in the form that is sent to brokers."""

@@ -44,5 +44,6 @@ def in_table(key: object, table: str) -> bool:
 
 def is_table(value: object) -> bool:
     """Whether `in`, `[]` and `get` only read a value, whose rows others change. Its class says so
-    by a method `__lookup__`, which returns its name for predicates, or None to stay out of them."""
+    by a method `__lookup__`, which returns its name for predicates, or None to stay out of them.
+    Its `__row_class__`, if it has one, is the class of its rows."""
     return any("__lookup__" in vars(cls) for cls in type(value).__mro__)

@@ -13,6 +13,10 @@ from predicate_extract.algebra.syntax import OR, written_name
 from predicate_extract.algebra.terms import Call, Const, Field, Term
 
 MAX_CASES = 32
+TABLES = "$tables"
+"""`Field((TABLES, name))` is a lookup table. It occurs only as the owner in `item` and `get`."""
+SPREAD = "\ud800"
+"""As the name of a record's field: `**value`. No event can have this key."""
 _CASES = ("lower", "upper", "title", "capitalize", "swapcase", "casefold", "encode", "decode")
 _FACTORS = dict.fromkeys(_CASES, 3) | dict.fromkeys(("split", "rsplit", "splitlines"), 16)
 _WIDE = {"format": 1000, **dict.fromkeys(("int", "round", "floor", "ceil", "trunc"), 128)}
@@ -21,7 +25,7 @@ _FUNCTIONS = {
     *(METHODS.keys() - {"keys", "replace", "deep_get", *SET_METHODS}),
     *(name for name, each in FUNCTIONS.items() if each.symbol or name.startswith("path_")),
     *("abs", "min", "max", "float", "str", "len", "sum", "least", "greatest", "sqrt", "isnan"),
-    *("isinf", "isfinite", "rshift", "item", "slice", "concat", "list", *_WIDE),
+    *("isinf", "isfinite", "rshift", "item", "slice", "concat", "list", "dict", *_WIDE),
 }
 
 
@@ -37,9 +41,21 @@ class Record:
         for _, value in self.fields:
             yield from value.terms() if isinstance(value, Record) else (value,)
 
+    def records(self) -> Iterator[Record]:
+        """This record, and those inside it."""
+        yield self
+        for _, value in self.fields:
+            yield from value.records() if isinstance(value, Record) else ()
+
+    @property
+    def spreads(self) -> bool:
+        """Whether it takes the items of other dicts. Then a name may occur twice."""
+        return any(name == SPREAD for name, _ in self.fields)
+
     def __str__(self) -> str:
         texts = ((k, v if isinstance(v, Record) else v.within(OR)) for k, v in self.fields)
-        items = ["**content"] * self.extends + [f"{written_name(k)}: {text}" for k, text in texts]
+        items = ["**content"] * self.extends
+        items += [f"**{text}" if k == SPREAD else f"{written_name(k)}: {text}" for k, text in texts]
         return f"{{{', '.join(items)}}}"
 
 
@@ -73,8 +89,25 @@ class ExactTransform:
         return [term for case in self.cases for term in (case.when, *case.output.terms())]
 
     def fields(self) -> tuple[Field, ...]:
-        """The fields that the expressions read."""
-        return tuple(dict.fromkeys(each for term in self.terms() for each in term.fields()))
+        """The fields of the input that the expressions read."""
+        read = (each for term in self.terms() for each in term.fields())
+        return tuple(dict.fromkeys(each for each in read if not names_table(each)))
+
+    def tables(self) -> set[str]:
+        """The names of the tables that the expressions read."""
+        return {str(e.path[1]) for term in self.terms() for e in term.fields() if names_table(e)}
+
+
+def names_table(field: Field) -> bool:
+    return len(field.path) == 2 and field.path[0] == TABLES and not field.keyed
+
+
+def table_of(term: Term) -> str | None:
+    """The name of a table, if the term looks up a row there."""
+    match term:
+        case Call("item" | "get", (Field() as table, *_)) if names_table(table):
+            return str(table.path[1])
+    return None
 
 
 def size_of(value: Term | Record, nbytes: int, rows: int) -> float:
@@ -93,6 +126,11 @@ def size_of(value: Term | Record, nbytes: int, rows: int) -> float:
                 return rows * (8 + number.bit_length() // 3)
             case Const(it):
                 return rows * (8 + len(str(it)) + (isinstance(it, Decimal) and abs(it.adjusted())))
+            case Call(_, (_, key, *default)) if table_of(part):  # its rows are measured when found
+                keys = key.args if isinstance(key, Call) and key.function == "tuple" else (key,)
+                return sum(map(size, (*keys, *default)))
+            case Call("getattr", (row, Const())) if table_of(row):
+                return size(row)
             case Call("get" | "item", (Call("dict" | "tuple", items), *rest)):
                 largest = max((size(each) for each in items if isinstance(each, Const)), default=0)
                 return largest + sum(

@@ -23,7 +23,7 @@ from predicate_extract.backends.objects import Bools, Column, _listed, column_of
 
 MANY = 128  # rows, from which on a call of Arrow pays
 _INT, _FLOAT, _STR = pa.int64(), pa.float64(), pa.string()
-_TYPES = {int: _INT, float: _FLOAT, str: _STR, bool: pa.bool_()}
+TYPES = {int: _INT, float: _FLOAT, str: _STR, bool: pa.bool_()}
 _CHECKED = {"+": "add", "-": "subtract", "*": "multiply", "neg": "negate", "abs": "abs"}
 
 
@@ -34,6 +34,10 @@ class Values:
     def __init__(self, rows: pa.RecordBatch | list[dict[str, Any]]) -> None:
         self.rows = rows
         self.unsure: set[int] = set()
+
+    def take(self, rows: Any) -> Values:
+        """The values of these rows, which are in order, and none of which is unsure."""
+        return Values(taken(self.rows, rows))
 
     def doubt(self, rows: Bools | pa.Array) -> None:
         self.unsure.update(np.flatnonzero(rows).tolist())
@@ -54,21 +58,33 @@ class Values:
             return pa.array(found.true)
         if isinstance(term, Field):
             column = self.column(term)
-            is_simple = column.plain and column.array.type in _TYPES.values()
+            is_simple = column.plain and column.array.type in TYPES.values()
             return column.array if is_simple else objects(column)
         if not (isinstance(term, Call) and term.fields()):
-            one = [_on_dict(term)({})]
-            with suppress(ValueError, OverflowError):
-                return pa.repeat(_arrow(one)[0], count)
-            return one * count
+            return self.repeated(term)
         args = [each if isinstance(each, Const) else self.of(each) for each in term.args]
+        return self.call(term.function, args)
+
+    def repeated(self, term: Term) -> pa.Array | list[Any]:
+        """The values of a term without fields."""
+        try:
+            one = [constant(term)]
+        except ArithmeticError:  # it stands for a `raise`
+            self.unsure.update(range(len(self.rows)))
+            one = [False]
+        with suppress(ValueError, OverflowError):
+            return pa.repeat(as_arrow(one)[0], len(self.rows))
+        return one * len(self.rows)
+
+    def call(self, name: str, args: list[Any]) -> pa.Array | list[Any]:
+        """A function of constants and of results of `of`."""
         with suppress(ValueError, OverflowError):  # also what Arrow raises for an overflow
-            if count >= MANY and (made := _native(term.function, *map(_arrow, args))) is not None:
+            if len(self.rows) >= MANY and (made := native(name, *map(as_arrow, args))) is not None:
                 if made.null_count:
                     self.doubt(made.is_null())
                 return made
         lists = (repeat(a.value) if isinstance(a, Const) else as_list(a) for a in args)
-        return self.each(FUNCTIONS[term.function].run, *lists)
+        return self.each(FUNCTIONS[name].run, *lists)
 
     def each(self, function: Callable[..., Any], *columns: Iterable[Any]) -> list[Any]:
         made: list[Any] = []
@@ -86,6 +102,18 @@ def as_list(values: pa.Array | list[Any]) -> list[Any]:
     return values if isinstance(values, list) else _listed(values)
 
 
+def taken(rows: Any, at: Any) -> Any:
+    """The items of a list or of columns at these places, which are in order."""
+    if len(at) == len(rows):
+        return rows
+    return [rows[row] for row in at.tolist()] if isinstance(rows, list) else rows.take(at)
+
+
+def constant(term: Term) -> Any:
+    """The value of a term without fields."""
+    return _on_dict(term)({})
+
+
 @lru_cache(maxsize=1024)
 def _on_dict(term: Term) -> Callable[[Any], Any]:
     """It reads only items, so that no term from a peer gets at an object's attributes."""
@@ -94,19 +122,19 @@ def _on_dict(term: Term) -> Callable[[Any], Any]:
     return compiled(renamed(term, lambda field: Field(field.path, (True,) * len(field.path))))
 
 
-def _arrow(values: Any) -> Any:
-    """Raises ValueError or OverflowError unless they all have one of `_TYPES`."""
+def as_arrow(values: Any) -> Any:
+    """Raises ValueError or OverflowError unless all but None have the same one of `TYPES`."""
     if isinstance(values, Const):
-        return _arrow([values.value])[0]
+        return as_arrow([values.value])[0]
     if not isinstance(values, list):
         return values
-    (cls,) = set(map(type, values))
-    if cls not in _TYPES:
+    (cls,) = set(map(type, values)) - {type(None)}
+    if cls not in TYPES:
         raise ValueError(cls)
-    return pa.array(values, _TYPES[cls])
+    return pa.array(values, TYPES[cls])
 
 
-def _native(name: str, *args: Any) -> pa.Array | None:
+def native(name: str, *args: Any) -> pa.Array | None:
     """Null for the rows that Python has to decide; None if Arrow has no such function."""
     types = {each.type for each in args}
     if types <= {_INT, _STR} and (name in ("concat", "str") or (name, types) == ("+", {_STR})):
@@ -119,6 +147,8 @@ def _native(name: str, *args: Any) -> pa.Array | None:
         return pc.utf8_length(*args).cast(_INT) if name == "len" else None
     if not types <= {_INT, _FLOAT} or (name in ("min", "max") and len(types) > 1):
         return None
+    if name in ("round", "int") and isinstance(args[0], pa.DoubleArray):
+        return _rounded(name, *args)
     if _FLOAT in types or name in ("/", "float"):
         args = tuple(each.cast(_FLOAT) for each in args)  # which raises beyond 2**53
     match name, args:
@@ -132,3 +162,24 @@ def _native(name: str, *args: Any) -> pa.Array | None:
         case (("min" | "max"), (one, other)):
             return pc.if_else((pc.less if name == "min" else pc.greater)(other, one), other, one)
     return pc.call_function(f"{_CHECKED[name]}_checked", args) if name in _CHECKED else None
+
+
+def _rounded(name: str, floats: pa.Array, *digits: Any) -> pa.Array | None:
+    """`round` or `int` of floats, as `native`."""
+    match name, digits:
+        case _, ():
+            whole = (np.rint if name == "round" else np.trunc)(floats.fill_null(0.0).to_numpy())
+            if not (np.abs(whole) < 2**62).all():
+                return None
+            made = whole.astype(np.int64)
+        case "round", (pa.Int64Scalar() as given,) if 0 <= (places := given.as_py()) <= 15:
+            exact = floats.fill_null(0.0).to_numpy()
+            with np.errstate(all="ignore"):
+                whole = np.rint(scaled := exact * 10**places)
+                # The product is rounded, which may move it onto a half, though not across one.
+                close = ~((np.abs(scaled - whole) < 0.5) & (np.abs(scaled) < 2**50))
+            made = whole / 10**places
+            made[close] = [round(each, places) for each in exact[close].tolist()]
+        case _:
+            return None
+    return pa.array(made, mask=floats.is_null().to_numpy(False) if floats.null_count else None)

@@ -108,7 +108,7 @@ class FilterRunner:
             only_looks=envelope.only_looks and not payload.parents,  # whose types may differ
             reads=envelope.reads,
         )
-        runner._transformer = Transformer.of(envelope, payload.output)
+        runner._transformer = Transformer.of(envelope, payload.output, payload.tables)
         return runner
 
     def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
@@ -381,7 +381,8 @@ class FilterRunner:
         for instance in self._instances.values():
             payload.reconfigure(instance)
         self._payload, self._only_looks = payload, envelope.only_looks
-        self._reads, self._transformer = envelope.reads, Transformer.of(envelope, payload.output)
+        self._reads = envelope.reads
+        self._transformer = Transformer.of(envelope, payload.output, payload.tables)
 
     def succeed(self, old: FilterRunner, migration: Migration) -> None:
         """Continue the streams of the version before, which stays as it is. Raises whatever the

@@ -3,60 +3,72 @@
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from itertools import repeat
-from operator import setitem
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events import JSON, Batch, EventType, concat
 from activebroker.events.batch import in_order, int_column
 from activebroker.events.columns.generated import tester
-from activebroker.events.columns.json_text import MOST_DEPTH, ParsedValue, dumps, is_json
 from activebroker.events.columns.kinds import Kind
 from activebroker.events.columns.nested import Struct
+from activebroker.events.json_fields import json_batch, json_fields, misfits
 from activebroker.events.paths import present
 from activebroker.events.small_batch import SmallBatch
+from activebroker.filters.runners.batch_values import BatchValues
+from activebroker.filters.runners.json_output import members_of, objects_of
+from activebroker.filters.runners.json_terms import paths_in
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.expressions import kind_at, unpacked
 from activebroker.filters.shipping.signed_envelope import Envelope
+from activebroker.filters.tables.table import Table
 from predicate_extract import TRUE, Field, PredicateFormatError, Term
 from predicate_extract.algebra import projection
 from predicate_extract.algebra.transforms import Record, size_of
-from predicate_extract.backends.values import MANY, Values, as_list
+from predicate_extract.backends.values import MANY, Values, as_list, taken
 
 log = logging.getLogger(__name__)
 # By `size_of`, for a batch. Beyond it the code runs, within its limits.
 MOST_BYTES, MOST_OF_MEMBERS = 256 << 20, 32 << 20
+_MOST_GROWTH = 6  # of the estimated size of `Json`, when its text is written
 _tester = lru_cache(maxsize=256)(tester)
 
 
 class Transformer:
     LEAST_ROWS = 257  # where the code is at hand, it is quicker for fewer
 
-    def __init__(self, envelope: Envelope, output: EventType) -> None:
+    def __init__(
+        self, envelope: Envelope, output: EventType, tables: Collection[Table] = ()
+    ) -> None:
+        """Raises ValueError unless it has the `tables` that the expressions read."""
         exact = unpacked(envelope.transform)
+        self._tables: dict[str, Table] = {}
+        for name in exact.tables():
+            (self._tables[name],) = {e.type.cls: e for e in tables if e.name == name}.values()
         self._cases, self._envelope, self._output = exact.cases, envelope, output
         self._kind, self._room = kind_at(output), MOST_OF_MEMBERS if envelope.author else MOST_BYTES
         outputs = [case.output for case in exact.cases]
         self._growth = [max(size_of(e, *unit) for e in outputs) for unit in ((1, 0), (0, 1))]
-        paths = [tuple(map(str, each.path)) for each in exact.fields()]
-        reads_all = () in paths or any(map(_extends, outputs))
-        self._paths = None if reads_all else projection.of(paths)
+        self._reads = {path for term in exact.terms() for path in paths_in(term)}  # of `Json`
+        paths = self._reads
+        if envelope.input is None or envelope.input.fingerprint != JSON.fingerprint:
+            paths = {tuple(map(str, each.path)) for each in exact.fields()}
+        extends = any(record.extends for each in outputs for record in each.records())
+        self._paths = None if extends else projection.of(paths)
         self._is_failing = False  # on most of the last batch; the code has to run for such rows
 
     @classmethod
-    def of(cls, envelope: Envelope, output: EventType) -> Transformer | None:
+    def of(
+        cls, envelope: Envelope, output: EventType, tables: Collection[Table] = ()
+    ) -> Transformer | None:
         with suppress(PredicateFormatError, ValueError):  # as of a later release: the code runs
-            return cls(envelope, output) if envelope.transform else None
+            return cls(envelope, output, tables) if envelope.transform else None
         return None
 
     def run(
@@ -95,52 +107,74 @@ class Transformer:
         try:
             if is_known and is_small and batch.type.has(self._paths):
                 made, unsure = self._apply(batch)
+                if made and _MOST_GROWTH * made[0].nbytes > min(most, MAX_BATCH_BYTES):
+                    made = [made[0]._as_text()]
                 if not made or made[0].nbytes <= min(most, MAX_BATCH_BYTES):
                     return made, unsure
         except Exception:  # the filter's own run reports it, for its event
             log.debug("filter %s runs as code", self._envelope.name, exc_info=True)
         return [], range(len(batch))
 
-    def _apply(self, batch: Batch) -> tuple[list[Batch], list[int]]:
+    def _values(self, batch: Batch) -> Values:
+        if batch.type.whole is JSON and self._are_many(batch):
+            values = BatchValues(np.arange(len(batch)), self._tables, batch)
+            if (unreadable := json_fields(batch, {(), *self._reads})[()].unreadable) is not None:
+                values.doubt(unreadable)
+            return values
         if batch.type.whole is JSON:
-            rows = JSON.codec.decode(batch.columns.columns[2:], len(batch))
+            rows = (batch if batch.type is JSON else batch.as_type(JSON))._contents()
         elif isinstance(batch, SmallBatch):
             names = "$seq", "$time", *batch.type.field_names
             rows = [dict(zip(names, row, strict=True)) for row in zip(*batch.lists, strict=True)]
         else:
-            rows = (batch := batch.project(self._paths)).columns
-        whole, made, places = Values(rows), [], []
+            rows = batch.columns
+        return BatchValues(rows, self._tables) if self._tables else Values(rows)
+
+    def _are_many(self, batch: Batch) -> bool:
+        return len(batch) >= min(MANY, self.LEAST_ROWS)
+
+    def _apply(self, batch: Batch) -> tuple[list[Batch], list[int]]:
+        if not (batch.type.whole is JSON or isinstance(batch, SmallBatch)):
+            batch = batch.project(self._paths)
+        whole, made, places = self._values(batch), [], []
         tests = [None if case.when == TRUE else whole.of(case.when) for case in self._cases]
         free = np.ones(len(batch), np.bool_)  # one output a row, whoever wrote the cases
         free[list(whole.unsure)] = False
         for case, test in zip(self._cases, tests, strict=True):
             at = (free if test is None else free & np.asarray(test, np.bool_)).nonzero()[0]
             free[at] = False
+            values, sure = whole, at
             while len(at):  # once more without the rows that turn out to be unsure
-                values = Values(_taken(rows, at))
+                values = values.take(sure)
                 if (part := self._batch(case.output, values, batch, at)) is not None:
                     made.append(part)
                     places.append(at)
                     break
                 whole.unsure.update(at[lost := list(values.unsure)].tolist())
-                at = np.delete(at, lost)
+                at = at[sure := np.delete(np.arange(len(at)), lost)]
         return _merged(made, places), sorted(whole.unsure)
 
     def _batch(self, record: Record, values: Values, batch: Batch, at: Any) -> Batch | None:
         output = self._output
         if isinstance(self._kind, Struct):
             content = _fields(record, self._kind, values, batch.type)
-        elif record.extends or len(at) < MANY or not record.fields:
-            dicts = _json(record, values, MOST_DEPTH)
-            content = [] if values.unsure else JSON.codec.encode(dicts)
+        elif self._are_many(batch) and (members := members_of(record, values)) is not None:
+            if values.unsure:
+                return None
+            rows = batch.take(at)
+            if record.extends and (unfit := misfits(rows)) is not None:
+                values.doubt(unfit)
+                return None
+            return json_batch(rows, members, rows if record.extends else None, output)
         else:
-            content = _texts(record, values)
+            dicts = objects_of(record, values)
+            content = [] if values.unsure else JSON.codec.encode(dicts)
         if values.unsure:
             return None
         if isinstance(batch, SmallBatch) and output.listed:
-            header = [_taken(list(each), at) for each in batch.lists[:2]]
+            header = [taken(list(each), at) for each in batch.lists[:2]]
             return SmallBatch(batch.supplier, output, [*header, *map(as_list, content)])
-        arrays = [int_column(_taken(each, at)) for each in (batch.seqs, batch.times)]
+        arrays = [int_column(taken(each, at)) for each in (batch.seqs, batch.times)]
         arrays += _arrays(content, self._kind) if self._kind else content
         columns = pa.RecordBatch.from_arrays(arrays, schema=output.batch_schema)
         return Batch(batch.supplier, output, columns, tombstones=batch.tombstones_at(at))
@@ -177,45 +211,6 @@ def _field(value: Term | Record, kind: Kind, values: Values, input: EventType) -
 def _arrays(parts: list[Any], kind: Any) -> list[pa.Array]:
     pairs = zip(parts, kind.record.fields.values(), strict=True)
     return [its.encode(part) if isinstance(part, list) else part for part, its in pairs]
-
-
-def _texts(record: Record, values: Values) -> list[pa.Array]:
-    """The column of `Json` contents, without a dict for each."""
-    columns = {name: _json(each, values, MOST_DEPTH - 1) for name, each in record.fields}
-    parts: list[Any] = []
-    for name, column in () if values.unsure else columns.items():
-        is_int = not isinstance(column, list) and column.type == pa.int64()
-        texts = column.cast(pa.string()) if is_int else ParsedValue().encode(as_list(column))
-        parts += [("," if parts else "{") + f"{dumps(name).decode()}:", texts.fill_null("null")]
-    return parts and [pc.binary_join_element_wise(*parts, "}", "").cast(pa.large_binary())]
-
-
-def _json(value: Term | Record, values: Values, room: int) -> Any:
-    """An array or a list of JSON values, but for the unsure rows."""
-    if isinstance(value, Record):
-        first = _json(Field(()), values, room) if value.extends else [{}] * len(values.rows)
-        made = list(map(dict.copy, first))
-        for name, each in value.fields:
-            deque(map(setitem, made, repeat(name), as_list(_json(each, values, room - 1))), 0)
-        return made
-    if isinstance(found := values.of(value), list):
-        if not is_json(found, room + 1):
-            values.doubt([not is_json(each, room) for each in found])
-    elif found.type == pa.float64():
-        values.doubt(pc.invert(pc.is_finite(found)).fill_null(False))
-    return found
-
-
-def _extends(value: Term | Record) -> bool:
-    return isinstance(value, Record) and (
-        value.extends or any(_extends(v) for _, v in value.fields)
-    )
-
-
-def _taken(rows: Any, at: Any) -> Any:
-    if len(at) == len(rows):
-        return rows
-    return [rows[row] for row in at.tolist()] if isinstance(rows, list) else rows.take(at)
 
 
 def _merged(parts: list[Batch], places: list[Any]) -> list[Batch]:

@@ -21,10 +21,13 @@ from predicate_extract.algebra.wire import to_limited_json
 from predicate_extract.errors import PredicateTooLarge
 
 _RECORDS = "dict", "union"  # the functions that stand for a record, by whether it `extends`
+# It follows the cases if they have lookups or spreads. Earlier releases take it for a malformed
+# case, and run the code.
+_VERSION_2 = Const(2)
 
 
 def expressions_of(spec: FilterSpec, input: EventType, found: Extraction) -> str:
-    """`Envelope.transform` of a filter with one parent and no tables."""
+    """`Envelope.transform` of a filter with one parent."""
     if found.transform is None or spec.operator or spec.is_async or spec.lineage.partitioned:
         return ""
     is_plain = spec.transform is None or spec.cls.enqueue is Map.enqueue
@@ -44,7 +47,9 @@ def packed(exact: ExactTransform | None, input: EventType, output: EventType) ->
     if all(_fits(case.output, kind_at(output), input) for case in exact.cases):
         with suppress(PredicateTooLarge):
             cases = (Call("tuple", (each.when, _term(each.output))) for each in exact.cases)
-            return to_limited_json(Defined(Call("tuple", tuple(cases))))
+            spreads = any(each.spreads for case in exact.cases for each in case.output.records())
+            version = [_VERSION_2] if spreads or exact.tables() else []
+            return to_limited_json(Defined(Call("tuple", (*cases, *version))))
     return ""
 
 
@@ -52,7 +57,7 @@ def unpacked(text: str) -> ExactTransform:
     """Raises PredicateFormatError or ValueError."""
     (whole,) = Predicate.from_json(text).operands()
     cases = []
-    for when, output in (each.operands() for each in whole.operands()):
+    for when, output in (each.operands() for each in whole.operands() if each != _VERSION_2):
         if not (isinstance(when, Predicate) and isinstance(record := _record(output), Record)):
             raise ValueError("this is no case of a transform")
         cases.append(Case(when, record))

@@ -176,7 +176,7 @@ def pack(
         fields=spec.fields,
         projection=usage.projection,
         passes_on=usage.passes_on,
-        transform="" if parents or tables else expressions_of(spec, input_type, extraction),
+        transform="" if parents else expressions_of(spec, input_type, extraction),
         needs=needs,
         identity=digest,
         lineage=msgspec.structs.replace(

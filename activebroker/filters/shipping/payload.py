@@ -34,6 +34,7 @@ from activebroker.filters.shipping.filter_spec import FilterSpec, event_type_of
 from activebroker.filters.shipping.portable import load_portable
 from activebroker.filters.shipping.signed_envelope import PYTHON_VERSION, Envelope, signer, verify
 from activebroker.filters.state.format import note_function
+from activebroker.filters.tables.table import Table, unpickled_tables
 from predicate_extract import Predicate, PredicateFormatError
 from predicate_extract.algebra.header import reader
 
@@ -59,6 +60,7 @@ class Payload:
     namespace: Namespace = field(default_factory=Namespace)
     spec: FilterSpec | None = None  # as it was packed
     scope: Hashable = field(default_factory=object)  # equal for one filter at one node or worker
+    tables: tuple[Table, ...] = ()  # that its code refers to
 
     def held(self, batch: Batch) -> tuple[Batch, list[Unreadable]]:
         """The events that the filter's version of their type can hold, as that; and the others."""
@@ -162,7 +164,8 @@ def _payload(
     modules: Modules | None = None,
 ) -> Payload:
     try:
-        shipped, defined, imported = read()
+        with unpickled_tables() as tables:
+            shipped, defined, imported = read()
         cls, args, instance, values, input_cls, output_cls, special, parents = shipped
         spec = FilterSpec(cls, args, instance).with_values(values).continuing(envelope)
     except Exception as error:
@@ -189,6 +192,7 @@ def _payload(
         live=is_live(spec.written if spec.original is None else cls),
         cls=spec.cls,
         spec=spec,
+        tables=tuple(tables),
         parents={name: event_type_of(each) for name, each in parents.items()},
         namespace=Namespace(defined, imported, cls, modules=modules),
     )

@@ -131,7 +131,8 @@ def sent(
         for path in [*_declared(spec, type_, name), *(e for e in need.used if ".".join(e) == name)]
     )
     absent = [path for path in need.used if not projection.has(given, path)]
-    if spec.operator is None and found.transform is None and not found.exact:
+    is_followed = found.transform is not None and need.projection is not None and not tables
+    if spec.operator is None and not (is_followed or found.exact):
         # The user may know which part of an object is read where the analysis has lost it.
         absent = [path for path in absent if not projection.intersection(given, (path,))]
     if lacking := _names(absent):
@@ -151,7 +152,7 @@ def as_sent(
 ) -> Extraction:
     """An extraction as a channel shows it."""
     paths, passes_on, why, _ = sent(spec, type_, found, parent, tables)
-    if parent or tables or not expressions_of(spec, type_, found):
+    if parent or not expressions_of(spec, type_, found):
         found = replace(found, transform=None)
     if paths is not None and passes_on and (why := _why_whole(spec, type_, found)):
         paths, why = None, f"it forwards its events, and {why}"

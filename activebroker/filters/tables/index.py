@@ -7,6 +7,7 @@ import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from dataclasses import is_dataclass
+from itertools import repeat
 from operator import attrgetter
 from typing import Any
 from weakref import WeakValueDictionary
@@ -101,6 +102,14 @@ class Index:
                 row = rows[place - 1][1] if place else -1
         return -1 if row in self.deleted else row
 
+    def find_all(self, keys: list[Any], end: int) -> list[int]:
+        """`find` for each key, in a table without times."""
+        rows = list(map(self.newest.get, keys, repeat(-1)))
+        if max(rows, default=-1) < end and self.deleted.isdisjoint(rows):
+            return rows
+        pairs, deleted = zip(keys, rows, strict=True), self.deleted
+        return [self.find(k, end, None) if r >= end or r in deleted else r for k, r in pairs]
+
 
 class Contents:
     """The rows as objects of one class, decoded a segment at a time when one is first needed."""
@@ -110,6 +119,7 @@ class Contents:
         self._types = TypeRegistry()
         self._types.register(type)
         self.frozen: list[Any] = []  # by row: those that need no copy and delete nothing, or None
+        self._shared: list[Any] = []  # by row: all that are decoded, or None
         self._decoded: dict[int, tuple[list[Any], Callable[[Any], Any] | None]] = {}
 
     def get(self, row: int) -> Any:
@@ -119,6 +129,12 @@ class Contents:
         contents, copier = self._decoded.get(number) or self._decode(number)
         content = contents[row - starts[number]]
         return content if copier is None else copier(content)
+
+    def shared(self, rows: list[int]) -> list[Any]:
+        """Contents that nobody may change; None for the row -1."""
+        known, get = self._shared, self.get
+        known += [None] * (self.index.starts[-1] - len(known))
+        return [None if r < 0 else get(r) if (it := known[r]) is None else it for r in rows]
 
     def _decode(self, number: int) -> tuple[list[Any], Callable[[Any], Any] | None]:
         batch = self.index.segments[number].batch(self._types)
@@ -132,10 +148,13 @@ class Contents:
         except Exception:  # noqa: BLE001 - a row that cannot be built fails only its own lookups
             self._decoded[number] = list(range(len(batch))), alone
         contents, copier = self._decoded[number]
+        first, end = self.index.starts[number : number + 2]
+        if copier is not alone:
+            self._shared += [None] * (end - len(self._shared))
+            self._shared[first:end] = contents
         if copier is None:
             for row in self.index.segments[number].deleted:
                 contents[row] = None
-            first, end = self.index.starts[number : number + 2]
             self.frozen += [None] * (end - len(self.frozen))
             self.frozen[first:end] = contents
         return contents, copier

@@ -23,6 +23,7 @@ from activebroker.filters.tables.store import Pin
 D = TypeVar("D")
 Time = date | float | str
 _FOUND: ContextVar[dict[TableRef, Table] | None] = ContextVar("tables", default=None)
+_LOADED: ContextVar[list[Table] | None] = ContextVar("loaded_tables", default=None)
 _FACTORS = tuple(1000.0**power / SECOND for power in range(-3, 4))
 
 
@@ -105,6 +106,16 @@ class Table(Generic[T_co]):
             return view, view.index.find(key, view.end, time)
         return view, view.find(key, time, self.spec.text)
 
+    def _shared_rows(self, keys: list[Any]) -> list[Any]:
+        """For a filter: `get` of each key, without copies. Raises if one of the lookups would."""
+        lookups = LOOKUPS.get()
+        view = (lookups.views.get(self.name) if lookups else None) or self._unbound()
+        if view.classes.issuperset(set(map(type, keys)) - {type(None)}):
+            rows = view.index.find_all(keys, view.end)
+        else:
+            rows = [self._find(key, None)[1] for key in keys]
+        return (view.contents.get(self.type.cls) or view.contents_as(self.type)).shared(rows)
+
     def _time(self, view: View, at: object) -> int:
         field = self.ref.time or ""
         if at is None:
@@ -155,6 +166,10 @@ class Table(Generic[T_co]):
         """For the static analysis: the name under which its keys may go upstream."""
         return self.name if self.spec.time is None else None
 
+    @property
+    def __row_class__(self) -> type:
+        return self.type.cls
+
     def __iter__(self) -> NoReturn:  # or Python would try table[0], table[1], ...
         raise TypeError("A table cannot be iterated: look up keys, or subscribe to its channel.")
 
@@ -178,7 +193,20 @@ def referred(name: str, as_of: str | None, as_of_unit: str, cls: type, *rows: An
     type = ANY if cls is object else EventType.of(cls)
     table: Table = Table(name, TableSpec(key, time, unit, text=text), type)
     table.ref = TableRef(name, as_of, as_of_unit)
+    if (loaded := _LOADED.get()) is not None:
+        loaded.append(table)
     return table
+
+
+@contextmanager
+def unpickled_tables() -> Iterator[list[Table]]:
+    """Collects the tables that are unpickled meanwhile."""
+    loaded: list[Table] = []
+    token = _LOADED.set(loaded)
+    try:
+        yield loaded
+    finally:
+        _LOADED.reset(token)
 
 
 @contextmanager

@@ -208,7 +208,8 @@ class Supervisor:
         spec = self.spec
         if isinstance(spec.role, PartRole) or spec.successor is not None or envelope.shares:
             return False
-        exact = envelope.exact or bool(envelope.transform)
+        # A table's index and rows count against a worker's memory, and decoding them may run code.
+        exact = envelope.exact or bool(envelope.transform and not envelope.tables)
         return isinstance(spec.role, BranchRole) or (exact and not envelope.lineage.carries)
 
     def _unloadable(self, envelope: Envelope) -> str:

@@ -170,7 +170,9 @@ def apply(
     if aligned:
         return apply_aligned(df, task, spec, type, stream, order, wanted)
     output = spec.output_type(type)
-    if envelope.transform and not (output.untyped or order or stream is not None):
+    if envelope.transform and not (
+        envelope.tables or output.untyped or order or stream is not None
+    ):
         with suppress(Unfaithful):
             result = _result(df, spec, type)
             made, unsure = transformed(df, task, schema, output.schema, result)
