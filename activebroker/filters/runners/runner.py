@@ -32,6 +32,7 @@ from activebroker.filters.runners.fast_paths import (
 )
 from activebroker.filters.runners.hints import HINTED, add_hint, hint, output_hint
 from activebroker.filters.runners.intercept_calls import call_hook, comparable_state
+from activebroker.filters.runners.json_selector import JsonSelector
 from activebroker.filters.runners.map_runs import in_pieces, plain_contents, run_map
 from activebroker.filters.runners.migration import Migration, begin
 from activebroker.filters.runners.output_limit import limited
@@ -95,6 +96,7 @@ class FilterRunner:
         self._instances: dict[str, FIFOFilter] = {}
         self._mapper: BatchMapper | None = None  # of `map_batches`, from its first events on
         self._transformer: Transformer | None = None
+        self._selector: JsonSelector | None = None
 
     @classmethod
     def of(cls, payload: Payload, envelope: Envelope, channel: str) -> Self:
@@ -109,6 +111,7 @@ class FilterRunner:
             reads=envelope.reads,
         )
         runner._transformer = Transformer.of(envelope, payload.output, payload.tables)
+        runner._selector = None if payload.parents else JsonSelector.of(envelope, payload.input)
         return runner
 
     def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
@@ -174,6 +177,8 @@ class FilterRunner:
         batch = self._payload.own(batch)
         if self._transformer is not None and batch.num_rows >= Transformer.LEAST_ROWS:
             self._transformer.run(batch, result, partial(self._run_code, instance))
+        elif self._selector is not None:
+            self._selector.run(batch, result, partial(self._run_code, instance))
         else:
             self._run_code(instance, batch, result)
 
@@ -382,6 +387,7 @@ class FilterRunner:
             payload.reconfigure(instance)
         self._payload, self._only_looks = payload, envelope.only_looks
         self._reads = envelope.reads
+        self._selector = None if payload.parents else JsonSelector.of(envelope, payload.input)
         self._transformer = Transformer.of(envelope, payload.output, payload.tables)
 
     def succeed(self, old: FilterRunner, migration: Migration) -> None:

@@ -248,7 +248,7 @@ def test_results_and_dead_letters_are_those_of_the_objects(name):
         assert outcome(script, seed) == expected, seed
 
 
-@pytest.mark.parametrize("name", ["sums", "extremes", "where function", "where string"])
+@pytest.mark.parametrize("name", ["sums", "extremes", "where function", "where string", "function"])
 def test_regular_rows_never_become_events(name, monkeypatch):
     contents = [{"at": n, "k": "x", "a": [1, 2.5][n % 2], "b": 1, "u": {"c": n}} for n in range(99)]
     script = Script(FILTERS[name], [], ab.Json, end=False)
