@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,16 +16,14 @@ import pyarrow as pa
 from activebroker.events import Batch
 from activebroker.events.json_fields import JsonField, json_fields
 from activebroker.filters.runners.json_terms import access_of, is_numbers, last_step, on_numbers
-from activebroker.filters.tables.join import Joined, Rows, join
+from activebroker.filters.tables.join import READS, Joined, Rows, as_dict, join
 from activebroker.filters.tables.table import Table
 from predicate_extract import Call, Const, Field, Predicate, Term
-from predicate_extract.algebra.functions import FUNCTIONS
 from predicate_extract.algebra.predicate import And, Compare, Defined, In, IsNull, Not, Or, Truthy
 from predicate_extract.algebra.projection import Path
 from predicate_extract.algebra.transforms import names_table, table_of
 from predicate_extract.backends.values import Values, as_arrow, as_list, constant, taken
 
-_OF_DICTS: dict[str, Callable[..., Any]] = {"item": operator.getitem, "get": dict.get}
 _LEFT, _RIGHT = Field(("left",)), Field(("right",))
 
 
@@ -59,10 +57,13 @@ class BatchValues(Values):
             return [None] * len(found) if found.values.type == pa.null() else found.values
         return found
 
-    def distinct(self, term: Term) -> list[Any]:
-        """Each value of a term, at least once."""
-        found = self._value(term)
-        return found.used() if isinstance(found, Joined) else as_list(_plain(found))
+    def dicts(self, term: Term, distinct: bool = False) -> list[Any]:
+        """The values of a term that is read like a dict: for each row, or each at least once."""
+        if not isinstance(found := self._value(term), Joined):
+            return as_list(_plain(found))
+        if distinct:
+            return list(map(as_dict, found.used()))
+        return as_list(_plain(found.map(self, as_dict).column()))
 
     def _value(self, term: Term) -> Any:
         if (found := self._known.get(term)) is None:
@@ -110,12 +111,12 @@ class BatchValues(Values):
 
     def _call(self, term: Call) -> Any:
         name, (first, *others) = term.function, term.args
-        reads = name in (*_OF_DICTS, "getattr", "keys") and not any(e.fields() for e in others)
+        reads = name in READS and not any(e.fields() for e in others)
         if reads and isinstance(owner := self._value(first), Joined):
-            are_dicts = set(map(type, owner.distinct)) <= {dict, type(None)}
-            run = _OF_DICTS[name] if are_dicts and name in _OF_DICTS else FUNCTIONS[name].run
-            return owner.map(self, run, *map(constant, others))
+            return owner.read(self, name, *map(constant, others))
         args = [each if isinstance(each, Const) else self.field(each) for each in term.args]
+        if name in READS and table_of(first):
+            args[0] = self.dicts(first)
         irregular = [each for each in args if isinstance(each, JsonField)]
         if irregular and all(map(is_numbers, irregular)):
             with suppress(ValueError, OverflowError):

@@ -38,7 +38,7 @@ def _keys(term: Term, values: Values) -> tuple[str, ...] | None:
     """The keys that all rows which a term looks up have, in the same order."""
     if not isinstance(values, BatchValues) or not any(map(names_table, term.fields())):
         return None
-    dicts = values.distinct(term)
+    dicts = values.dicts(term, distinct=True)
     if values.unsure:  # the caller starts again without those rows
         return ()
     if set(map(type, dicts)) != {dict} or len(shapes := set(map(tuple, dicts))) > 1:
@@ -62,7 +62,11 @@ def objects_of(value: Term | Record, values: Values, room: int = MOST_DEPTH) -> 
     made = list(map(dict.copy, first))
     for name, each in value.fields:
         if name == SPREAD:
-            made = values.each(_merged, made, objects_of(each, values, room))
+            if isinstance(values, BatchValues) and isinstance(each, Term):
+                others = _checked(values.dicts(each), values, room)
+            else:
+                others = objects_of(each, values, room)
+            made = values.each(_merged, made, others)
             made = [content or {} for content in made]
         else:
             deque(map(setitem, made, repeat(name), objects_of(each, values, room - 1)), 0)

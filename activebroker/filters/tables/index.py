@@ -165,17 +165,23 @@ def _copier(type: EventType) -> Callable[[Any], Any] | None:
     cls: Any = type.cls
     if not isinstance(type.codec, Record) or type.is_dict:
         return _copy_deeply
+    has_dict = is_dataclass(cls) and not hasattr(cls, "__slots__")
     if any(kind.mutable or pa.types.is_nested(kind.arrow) for kind in type.codec.fields.values()):
-        return copy.deepcopy
+        return _copy_object if has_dict else copy.deepcopy
     if getattr(getattr(cls, "__dataclass_params__", None), "frozen", issubclass(cls, tuple)):
         return None
-    return _copy_attributes if is_dataclass(cls) and not hasattr(cls, "__slots__") else copy.copy
+    return _copy_attributes if has_dict else copy.copy
 
 
 def _copy_attributes(content: Any) -> Any:
     made = object.__new__(content.__class__)
-    made.__dict__ = content.__dict__.copy()
+    made.__dict__.update(content.__dict__)
     return made
+
+
+def _copy_object(content: Any) -> Any:
+    is_flat = _SCALARS.issuperset(map(type, content.__dict__.values()))
+    return _copy_attributes(content) if is_flat else copy.deepcopy(content)
 
 
 def _copy_deeply(content: Any) -> Any:

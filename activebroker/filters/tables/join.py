@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import repeat
+from operator import getitem
 from typing import Any
 
 import numpy as np
@@ -17,9 +18,13 @@ from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events.columns.json_field import JsonField
 from activebroker.events.columns.json_text import is_json
 from activebroker.filters.tables.table import Table
+from predicate_extract.algebra.functions import FUNCTIONS
 from predicate_extract.backends.values import Values, as_arrow, as_list
 
 Rows = npt.NDArray[np.int64]
+READS = "item", "get", "getattr", "keys", "contains"  # the functions that read a table's row
+_OF_DICTS: dict[str, Callable[..., Any]] = {"item": getitem, "get": dict.get}
+_SCALARS = frozenset((str, int, float, bool))
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +53,22 @@ class Joined:
             values.doubt(np.isin(self.codes, list(by_key.unsure)))
         return Joined(made, self.codes)
 
+    def read(self, values: Values, name: str, *constants: Any) -> Joined:
+        """`map` with one of the `READS`."""
+        classes, run = set(map(type, self.distinct)) - {dict, type(None)}, FUNCTIONS[name].run
+        if name == "getattr" or not classes:
+            return self.map(values, _OF_DICTS.get(name, run), *constants)
+        fields = getattr(classes.pop(), "__field_names__", {})
+        if classes or name not in _OF_DICTS or (field := fields.get(constants[0])) is None:
+            return self.map(values, as_dict).map(values, run, *constants)
+        # Its attribute is the item, except for None, which may stand for an absent key.
+        made = list(map(getattr, self.distinct, repeat(field), repeat(None)))
+        if _SCALARS.issuperset(map(type, made)):
+            return Joined(made, self.codes)
+        return Joined(list(zip(made, self.distinct, strict=True)), self.codes).map(
+            values, lambda e: e[0] if type(e[0]) in _SCALARS else run(as_dict(e[1]), *constants)
+        )
+
     def column(self) -> pa.Array | JsonField | list[Any]:
         """The value of each row. Raises MemoryError if no batch could hold them."""
         try:
@@ -64,6 +85,11 @@ class Joined:
     def _check(self, sizes: Rows) -> None:
         if sizes[self.codes].sum(dtype=np.int64) > MAX_BATCH_BYTES:
             raise MemoryError("the rows of the table are too large to join in one batch")
+
+
+def as_dict(row: Any) -> Any:
+    """A row of an inferred class as the dict that it stands for; any other value as it is."""
+    return {} | row if hasattr(type(row), "__shape__") else row
 
 
 def join(table: Table, keys: pa.Array | list[Any], values: Values) -> Joined:

@@ -243,6 +243,27 @@ def test_a_join_keeps_the_rules_of_keys(key: Any, text: bool) -> None:
         assert step.compare([json.dumps({"k": some[n % len(some)]}) for n in range(130)]) == 0
 
 
+@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.parametrize("keys", ["ab", "abcde"])
+@pytest.mark.parametrize(
+    "result",
+    [
+        "r | {'f': t[k]['f'], 'n': t[k].n, 'in': t[k]['in']['x'], 'r': t[k][r['name']]}",
+        "{'f': t.get(k, {}).get('f', 0), 'has': k in t and 'f' in t[k]}",
+        "r | t[k]",
+    ],
+    ids=range(3),
+)
+def test_rows_of_a_file_are_read_like_dicts(result: str, keys: str, tmp_path: Path) -> None:
+    rows = [{"k": "a", "f": "x"}, {"k": "b", "f": 1.5}, {"k": "c", "f": None}, {"k": "d"}]
+    lines = (json.dumps(row | {"n": 1, "in": {"x": 2}}) + "\n" for row in rows)
+    (path := tmp_path / "rows.jsonl").write_text("".join(lines))
+    table, kept = ab.load_table(path, key="k"), Versions()
+    kept.lookups.advance({table.name: table._pin()})
+    step = Step(function_of(f"k = r['k']; return {result}", tmp_path, table), kept)
+    assert step.compare([json.dumps({"k": key, "name": "n"}) for key in keys * 70]) == 0
+
+
 @dataclass
 class Card:
     k: str
