@@ -96,13 +96,18 @@ def with_contents(batch: Batch, rows: list[int], type: EventType, contents: list
     if isinstance(batch, SmallBatch) and is_tick(type, len(rows)) and type.listed is not None:
         header = [[values[row] for row in rows] for values in batch.lists[:2]]
         return bounded(SmallBatch(batch.supplier, type, header + type.listed.columns(contents)))
-    at = np.array(rows, np.int64)
-    seqs, times, tombstones = batch.seqs[at], batch.times[at], batch.tombstones_at(at)
-    if len(rows) < FEW and tombstones is None and (record := type.listed) is not None:
-        lists = [seqs.tolist(), times.tolist(), *record.columns(contents)]
+    if len(rows) < FEW and batch.tombstones is None and (record := type.listed) is not None:
+        at = np.array(rows, np.int64)
+        lists = [batch.seqs[at].tolist(), batch.times[at].tolist(), *record.columns(contents)]
         return bounded(SmallBatch(batch.supplier, type, lists))
-    columns = [int_column(seqs), int_column(times), *type.codec.encode(contents)]
-    return _batch(type, columns, batch.supplier, tombstones)
+    return with_columns(batch, rows, type, type.codec.encode(contents))
+
+
+def with_columns(batch: Batch, rows: list[int], type: EventType, content: list[pa.Array]) -> Batch:
+    """As `with_contents`, for contents that are already encoded."""
+    at = np.array(rows, np.int64)
+    columns = [int_column(batch.seqs[at]), int_column(batch.times[at]), *content]
+    return _batch(type, columns, batch.supplier, batch.tombstones_at(at))
 
 
 def _batch(

@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
-from activebroker.events import Batch, Event, EventType, concat
-from activebroker.events.builder import is_bounded, with_contents
+from activebroker.events import JSON, Batch, Event, EventType, concat
+from activebroker.events.builder import is_bounded, with_columns, with_contents
+from activebroker.events.columns.json_writer import LEAST_ROWS, checked_texts
 from activebroker.filters.runners.output_limit import collected
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.watch import WATCH
@@ -72,6 +73,8 @@ def run_map(
     if not made:
         return {}
     with suppress(Exception, SystemExit):  # it is raised again, for its event
+        if output is JSON and len(made) >= LEAST_ROWS and (texts := checked_texts(made)):
+            return with_columns(batch, rows, output, [texts])
         if not (fit := all(map(output.fits, made))):
             made = list(map(output.accept, made))
         if fit or all(output.concrete(each) is output for each in made):
