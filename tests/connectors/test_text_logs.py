@@ -3,6 +3,7 @@
 import csv
 import json
 import os
+import random
 import subprocess
 import sys
 import time
@@ -26,7 +27,7 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.events import JSON, Batch
 from activebroker.records import ReadOptions, infer, shape_of, splitter_for, type_from
 from activebroker.records.inferred import widened
-from activebroker.records.logs import timestamps
+from activebroker.records.logs import blocks, layouts, timestamps
 from activebroker.windows import Aggregate, Sum, Tumbling
 from predicate_extract import TRUE, And, Not, Or, Predicate, extract
 
@@ -498,3 +499,59 @@ def test_a_log_in_a_bucket_is_parsed_and_joined(systems):
         logs.add_source(server.url("in/"), format="syslog", multiline=r"\S", follow=True)
         record = next(iter(events)).content
     assert (record["message"], record["time"][:4]) == ("b\n  c", str(now.tm_year))
+
+
+USUAL = {
+    "combined": [
+        ACCESS.format("-", "GET /a HTTP/1.1", 200, "-"),
+        ACCESS.format("ann", f"PUT /{'b' * 40} HTTP/2", 503, '17 "-" "c (d; e)" 0.5 '),
+    ],
+    "syslog": [
+        "<38>Dec  1 10:00:00 web a/b[17]: Failed: [x] ",
+        "Dec 11 10:00:00 web kernel:",
+        "2026-12-31T10:00:00.5+01:00 h.org cron[1]: a",
+    ],
+}
+
+
+def mutated(format):
+    """Usual lines, most of them with one character changed, added or removed."""
+    draw, lines = random.Random(1), []
+    for line in USUAL[format] * 600:
+        at, new = draw.randrange(len(line)), draw.choice(["", *' "\\[]:-9Aé\t<>'])
+        lines.append(line[:at] + new + line[at + draw.randrange(2) :])
+    return lines + USUAL[format]
+
+
+@pytest.mark.parametrize("format", USUAL)
+def test_fields_that_are_cut_out_equal_the_parsed_ones(format):
+    block = block_of("\n".join(lines := mutated(format)), format)
+    grammar, parsed = block.grammar, {}
+    for places, cells in grammar.parse(pa.array(lines)):
+        parsed |= {(k, at): e for k in cells for at, e in zip(places, cells[k], strict=True)}
+    for key in {key for layout in grammar.layouts for part in layout for key in part.fields}:
+        found = [*layouts.cut_fields(grammar.layouts, [key], block.data, block.starts, block.ends)]
+        assert found
+        for places, cells in found:
+            items, codes = cells[key]
+            assert [items[code] for code in codes] == [parsed[key, at] for at in places]
+
+
+@pytest.mark.parametrize(
+    ("format", "test"),
+    [
+        ("combined", lambda e: e["bytes"] > 20 or e["user"].lower() == "aann"),
+        ("combined", lambda e: e["time"] == "2020"),
+        ("syslog", lambda e: e["pid"] > 17),
+        ("syslog", lambda e: "aa" in e["message"].lower()),
+    ],
+)
+def test_cutting_fields_changes_no_event_and_no_dead_letter(format, test, monkeypatch):
+    block, wanted = block_of("\n".join(mutated(format)), format), extract(test).predicate
+    parse, parsed = type(block.grammar).parse, []
+    monkeypatch.setattr(
+        type(block.grammar), "parse", lambda self, e: parsed.append(len(e)) or parse(self, e)
+    )
+    found = decode(block, wanted=wanted)
+    monkeypatch.setattr(blocks, "LEAST_CUT", 10**9)
+    assert found == decode(block, wanted=wanted) and parsed[0] < parsed[1]

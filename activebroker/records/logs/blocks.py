@@ -22,6 +22,7 @@ from activebroker.records.block import BadRecord, Block, Decoded
 from activebroker.records.cells import decoded
 from activebroker.records.json_blocks import JsonLines
 from activebroker.records.logs.grammars import Cells, Grammar, Syslog, mapped
+from activebroker.records.logs.layouts import cut_fields
 from activebroker.records.logs.literal_search import LiteralSearch
 from activebroker.records.logs.timestamps import Calendar
 from activebroker.records.natives import item_of, native_classes
@@ -37,6 +38,7 @@ _encode_lines = msgspec.json.Encoder().encode_lines
 _CUT = re.compile(
     rb"(?:[\xc2-\xdf]|[\xe0-\xef][\x80-\xbf]?|[\xf0-\xf4][\x80-\xbf]{0,2})(?=[ -~]{0,16}\Z)"
 ).search
+LEAST_CUT = 256  # records; fewer are parsed more quickly than their fields are cut out
 _UNCUT_BYTES = 480  # RFC 5424 lets nobody truncate a shorter message
 
 
@@ -63,8 +65,8 @@ class LogRecords(Block, Searchable[Bools]):
         target, filled = target_of(type), self.ends > self.starts
         mask = filled.copy()
         if judge := judge_of(target, wanted):
-            mask = self._searched(judge) | (self.ends - self.starts > spans.MOST_BYTES)
-            judge.note_search(mask)
+            judge.note_search(mask := self._searched(judge))
+            mask = self._judged(mask, judge) | (self.ends - self.starts > spans.MOST_BYTES)
         mask[0] |= self.checks_first
         json, places, bad = self._parsed(np.flatnonzero(mask & filled), target, judge)
         found = json.decode(type, TRUE)
@@ -75,6 +77,24 @@ class LogRecords(Block, Searchable[Bools]):
     def _search(self, judge: Judge) -> Bools:
         search = LiteralSearch(self.data, self.starts, self.grammar, judge.target)
         return search.candidates(judge.wanted).mask
+
+    def _judged(self, mask: Bools, judge: Judge) -> Bools:
+        """The mask without the usual lines that the fields of the predicate rule out."""
+        places, keys = np.flatnonzero(mask), set(judge.keys.values())
+        is_worth = len(places) >= max(LEAST_CUT, len(mask) // 16)
+        if not is_worth or keys & self.defaults.keys() or not judge.judging.is_due(len(places)):
+            return mask
+        mask, ranges = mask.copy(), (self.data, self.starts[places], self.ends[places])
+        for some, cells in cut_fields(self.grammar.layouts, keys, *ranges):
+            read, is_bad = {}, np.zeros(len(some), np.bool_)
+            for key, (texts, codes) in cells.items():
+                reasons: dict[int, str] = {}
+                items = self._column(key, {key: texts}, range(len(texts)), judge.target, reasons)
+                read[key] = Values(items, codes)
+                is_bad |= read[key].spread(spans.marked(len(items), list(reasons)))
+            mask[places[some]] = is_bad | judge.keeps(read, len(some))
+        judge.judging.note(len(places), int(mask.sum()))
+        return mask
 
     @cached_property
     def as_json(self) -> JsonLines:
@@ -108,7 +128,7 @@ class LogRecords(Block, Searchable[Bools]):
         return json, np.array(good, np.int64), [each for each in bad if each.data.strip()]
 
     def _column(
-        self, key: str, cells: Cells, places: list[int], target: Target, reasons: dict[int, str]
+        self, key: str, cells: Cells, places: Sequence[int], target: Target, reasons: dict[int, str]
     ) -> list[Any]:
         values = self._values(key, cells[key], target) if key in cells else [MISSING] * len(places)
         if defaults := self.defaults.get(key):

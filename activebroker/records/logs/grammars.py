@@ -6,6 +6,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import product
 from json import JSONDecoder
 from typing import Any
 
@@ -14,7 +15,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.records import spans
-from activebroker.records.logs.timestamps import APACHE, EPOCH, ISO, SYSLOG, Calendar
+from activebroker.records.logs.layouts import Layout, Part
+from activebroker.records.logs.timestamps import APACHE, EPOCH, ISO, MONTH, SYSLOG, Calendar
 from activebroker.records.regexes import for_arrow, group_names, numeric_groups
 from activebroker.records.spans import Bools, Ints
 
@@ -31,6 +33,7 @@ class Grammar:
     has_escapes = False  # which begin with a backslash
     is_open = False  # a record may have any keys, with values of any type
     codes: Mapping[str, bytes] = {}  # the fields of three digits, and the bytes before each
+    layouts: Sequence[Layout] = ()  # of its usual lines
 
     def __init__(self, *patterns: str) -> None:
         self._patterns = list(map(for_arrow, patterns))
@@ -87,12 +90,13 @@ class _Fixed(Grammar, ABC):
 
 class Syslog(_Fixed):
     misfit = "it is not a syslog message, which begins with a timestamp or a priority such as <13>"
+    _PRIORITY = r"0?\d?\d|1[0-8]\d|19[01]"
     _PARAMETER = rf' ([^\s="\]]+)="({_QUOTED})"'
     _ELEMENT = rf"\[([^\s\]]+)((?:{_PARAMETER})*)\]"
     _REPEATED = re.compile(r"(?:last )?message repeated ([0-9]{1,9}) times").match
 
     def __init__(self) -> None:
-        priority = r"<(?P<priority>0?\d?\d|1[0-8]\d|19[01])>"
+        priority = rf"<(?P<priority>{self._PRIORITY})>"
         program = r'(?P<program>(?:-- )?[^\s:\[{"]+(?: \d[\d.]*)?)'  # not the start of JSON
         host = r'(?P<host>[^\s\[{"]*(?:[^\s:{]|::))'
         rest = rf"(?:{program}(?:\[(?P<pid>[^\s\]]*)\])?:)?(?P<message>.*)"
@@ -115,6 +119,21 @@ class Syslog(_Fixed):
         )
         self.numbers = {"pid"}
         self._strings = {"host", "program", "msgid", "message"}
+        self.layouts = self._layouts()
+
+    def _layouts(self) -> list[Layout]:
+        priority = [
+            Part("", "<"),
+            Part(self._PRIORITY, ">", facility=_facility, severity=_severity),
+        ]
+        bsd = [Part(rf"(?:{MONTH}) +\d\d? \d\d", ":"), Part(r"\d\d:\d\d", " ")]
+        iso = [Part(ISO.replace("[T ]", "T"), " ", time=str)]
+        host = Part(r"[a-z][\w.-]*", " ", host=str)  # capitals could be the name of a zone
+        name = r"[\w/][\w./-]*"
+        with_pid = [Part(name, "[", program=str), Part(r"\d+", "]:", pid=str)]
+        message = Part(r"[\t -~]*", "", message=str.strip)
+        forms = product((priority, []), (bsd, iso), (with_pid, [Part(name, ":", program=str)]))
+        return [[*first, *time, host, *tag, message] for first, time, tag in forms]
 
     def timestamp(self, text: str, calendar: Calendar) -> str | None:
         return calendar.of_syslog(text)
@@ -127,8 +146,8 @@ class Syslog(_Fixed):
             **{key: _without_dashes(groups.get(key, absent)) for key in keys},
             "message": messages,
             "repeats": [int(each[1]) if each else 1 for each in map(self._REPEATED, messages)],
-            "facility": mapped(lambda each: int(each) >> 3 if each else None, priorities),
-            "severity": mapped(lambda each: int(each) & 7 if each else None, priorities),
+            "facility": mapped(_facility, priorities),
+            "severity": mapped(_severity, priorities),
             "data": mapped(self._structured, groups.get("data", absent)),
         }
 
@@ -158,6 +177,23 @@ class Combined(_Fixed):
         )
         self.numbers = set()
         self._strings |= {"method", "path", "protocol"}
+        quoted, size = r"[ !#-\[\]-~]*", r"\d{1,18}|-"
+        head = [
+            Part(r"[!-~]+", " - ", ip=str),
+            Part(r"[\w.@-]+", " [", user=_without_dash),
+            Part(f"{APACHE}|{ISO}", '] "', time=str),
+            Part(r"[A-Z]+", " ", method=str),
+            Part(r"[!#-\[\]-~]+", " ", path=str),
+            Part(r"HTTP/[\d.]+", '" ', protocol=str),
+            Part(r"\d\d\d", " ", status=int),
+        ]
+        tail = [
+            Part(size, ' "', bytes=_size),
+            Part(quoted, '" "', referer=_without_dash),
+            Part(quoted, '"', agent=_without_dash),
+            Part(r"(?: [ -~]*)?", "", extra=str.strip),
+        ]
+        self.layouts = [[*head, *tail], [*head, Part(size, "", bytes=_size)]]
 
     def _fields(self, groups: Cells) -> Cells:
         for key in ("user", "request", "referer", "agent"):
@@ -165,7 +201,7 @@ class Combined(_Fixed):
         requests = list(map(self._REQUEST, groups["request"]))
         return groups | {
             "status": list(map(int, groups["status"])),
-            "bytes": [0 if each == "-" else int(each) for each in groups["bytes"]],
+            "bytes": list(map(_size, groups["bytes"])),
             "extra": list(map(str.strip, groups["extra"])),
             "method": [(each[1] or each[4]) if each else "" for each in requests],
             "path": [(each[2] or each[5]) if each else "" for each in requests],
@@ -225,6 +261,22 @@ def grammar_of(format: str | None, pattern: str | None = None) -> Grammar:
 def mapped(function: Callable[[str], Any], texts: Sequence[str]) -> list[Any]:
     """With one call for each distinct string."""
     return list(map({text: function(text) for text in set(texts)}.__getitem__, texts))
+
+
+def _facility(priority: str) -> int | None:
+    return int(priority) >> 3 if priority else None
+
+
+def _severity(priority: str) -> int | None:
+    return int(priority) & 7 if priority else None
+
+
+def _size(text: str) -> int:
+    return 0 if text == "-" else int(text)
+
+
+def _without_dash(text: str) -> str:
+    return "" if text == "-" else text
 
 
 def _without_dashes(texts: list[str]) -> list[str]:

@@ -10,11 +10,11 @@ from zoneinfo import ZoneInfo
 
 from activebroker.records.target import Unfit
 
-_NAMES = "Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec"
-_MONTHS = {name: f"{number:02}" for number, name in enumerate(_NAMES.split("|"), 1)}
-BSD = rf"({_NAMES}) +(\d\d?) (?:(\d{{4}}) )?(\d\d:\d\d:\d\d(?:\.\d+)?)(?: (20\d\d))?"
+MONTH = "Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec"
+_MONTHS = {name: f"{number:02}" for number, name in enumerate(MONTH.split("|"), 1)}
+BSD = rf"({MONTH}) +(\d\d?) (?:(\d{{4}}) )?(\d\d:\d\d:\d\d(?:\.\d+)?)(?: (20\d\d))?"
 ISO = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)?"
-APACHE = rf"\d\d/(?:{_NAMES})/\d{{4}}:\d\d:\d\d:\d\d [+-]\d{{4}}"
+APACHE = rf"\d\d/(?:{MONTH})/\d{{4}}:\d\d:\d\d:\d\d [+-]\d{{4}}"
 _BSD, _ISO, _APACHE = (re.compile(each, re.ASCII) for each in (BSD, ISO, APACHE))
 # Hours east of UTC. The option `zone` has to resolve the names that several zones share.
 _OFFSETS = {
