@@ -38,13 +38,13 @@ def decoder(type: Any) -> msgspec.msgpack.Decoder[Any]:
 
 
 @overload
-def json_decoder(type: type[T]) -> msgspec.json.Decoder[T]: ...
+def json_decoder(type: type[T], **options: Any) -> msgspec.json.Decoder[T]: ...
 @overload
-def json_decoder(type: Any) -> msgspec.json.Decoder[Any]: ...
-def json_decoder(type: Any) -> msgspec.json.Decoder[Any]:
+def json_decoder(type: Any, **options: Any) -> msgspec.json.Decoder[Any]: ...
+def json_decoder(type: Any, **options: Any) -> msgspec.json.Decoder[Any]:
     """A decoder of JSON."""
     with _lock:
-        return msgspec.json.Decoder(type)
+        return msgspec.json.Decoder(type, **options)
 
 
 @overload

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC
 from functools import lru_cache
 from itertools import repeat
 from typing import Any
@@ -16,8 +18,10 @@ import pyarrow.compute as pc
 from activebroker.core.errors import EventRefused, error_line
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch, EventType
-from activebroker.events.columns.json_text import ParsedValue, dumps
-from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.events.columns.dates import Date, Timestamp
+from activebroker.events.columns.json_text import JsonValue, dumps
+from activebroker.events.columns.nested import ListOf
+from activebroker.events.columns.scalars import Bool, Float, Int, Member, Str
 from activebroker.events.small_batch import SmallBatch
 from activebroker.records.inferred import CELLS, TEXT
 from activebroker.records.json_blocks import JsonLines
@@ -28,6 +32,8 @@ from activebroker.records.spans import as_list, cut
 from activebroker.records.target import Target, Unfit, target_of
 from activebroker.records.verbatim import restore, with_digits
 
+LEAST_ROWS = 32  # fewer values are converted more quickly than Arrow is called
+_decode = msgspec.json.Decoder().decode
 _encode, _encode_lines = msgspec.json.Encoder().encode, msgspec.json.Encoder().encode_lines
 
 
@@ -210,12 +216,36 @@ def _objects(batch: Batch, target: Target) -> list[Any] | None:
 
 def plain_column(kind: Any, column: pa.Array) -> list[Any]:
     """The JSON values of a column. Raises what `plain` and the decoding of its values raise."""
-    item = type(item_of(kind))
-    is_plain = item in (Int, Str, Bool) or (item is Float and pc.all(pc.is_finite(column)).as_py())
+    item, is_long = item_of(kind), len(column) >= LEAST_ROWS
+    if isinstance(item, JsonValue):
+        with suppress(ValueError):  # msgspec reads only what it writes back, so no NaN
+            return [text if text is None else _decode(text) for text in column.to_numpy(False)]
+    if is_long and isinstance(item, Timestamp) and item.zone in (None, UTC):
+        return _timestamps(item, column)
+    if is_long and type(item) in (Timestamp, Date, Member):  # their values repeat
+        coded = column.dictionary_encode(null_encoding="encode")
+        distinct = list(map(plain, kind.decode(coded.dictionary)))
+        if all(isinstance(each, str | int | None) for each in distinct):
+            return list(map(distinct.__getitem__, coded.indices.to_numpy().tolist()))
     values: list[Any] = kind.decode(column)
-    if item is ParsedValue:  # only a float may be no JSON value
-        is_plain = all(math.isfinite(each) for each in values if each.__class__ is float)
-    return values if is_plain else list(map(plain, values))
+    return values if _is_plain(item, column) else list(map(plain, values))
+
+
+def _is_plain(kind: Any, column: pa.Array) -> bool:
+    """Whether a column decodes to JSON values."""
+    if type(kind) is ListOf:
+        return _is_plain(item_of(kind.item), column.flatten())
+    if type(kind) is Float:
+        return not pc.is_finite(column).false_count
+    return type(kind) in (Int, Str, Bool)
+
+
+def _timestamps(kind: Timestamp, column: pa.Array) -> list[Any]:
+    """Spell naive timestamps, or those in UTC, as `plain` does."""
+    kind._within(column.drop_null(), 0)
+    texts = column.view(pa.timestamp("us")).cast(pa.string())
+    texts = pc.replace_substring(pc.binary_replace_slice(texts, 10, 11, "T"), ".000000", "")
+    return as_list(pc.binary_join_element_wise(texts, "Z", "") if kind.zone else texts)
 
 
 @lru_cache(maxsize=256)

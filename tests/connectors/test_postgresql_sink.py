@@ -25,6 +25,7 @@ from postgresql_for_tests import PASSWORD, WAIT, batch_of
 import activebroker as ab
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.events import EventType, type_of
+from activebroker.io.postgresql.table import Table
 
 pytestmark = pytest.mark.xdist_group("postgresql")
 pg = fixtures.pg
@@ -357,3 +358,42 @@ def test_both_ends_work_through_a_pool_of_transactions(pg, key):
             assert not sink.write(batch_of(contents))
             sink.commit(b"")
             assert reader.poll() == contents
+
+
+@dataclass
+class Result:
+    id: int
+    v: ab.Json
+
+
+@pytest.mark.slow(sample=6, ci=2)
+@BOTH
+@pytest.mark.parametrize("cls", [dict, Result])
+@pytest.mark.parametrize(
+    ("column", "values"),
+    [
+        ("numeric", [12, 12.5, 10**25, None, ...]),
+        ("float8", [1, -0.0, 1e22, 0.1 + 0.2]),
+        ("int DEFAULT 7", [1, None, ...]),
+        ("int", [1] * 200 + [2.5]),
+        ("text", ["", "é😀,", "null", None]),
+        ("text", [*AWKWARD, 1]),
+        ("timestamp", ["2024-05-01T10:00:00Z", "2024-05-01 10:00:00.5"]),
+        ("timestamp", ["2024-05-01T10:00:00+02:00", 1_700_000_000]),
+        ("jsonb", ["a", {"b": 1.5}, None, ...]),
+    ],
+)
+def test_columns_are_written_as_single_rows_are(pg, monkeypatch, column, values, cls, key):
+    contents = [
+        cls(id=n % 280, v=v) if v is not ... else {"id": n % 280} if cls is dict else cls(n, None)
+        for n, v in enumerate((values * 300)[:300])
+    ]
+    pg.sql(f"CREATE TABLE t (id int {'PRIMARY KEY' if key else ''}, v {column}, n serial)")
+
+    def written():
+        pg.sql("TRUNCATE t")
+        return pg.write(contents, key=key), pg.sql("SELECT id, v::text FROM t ORDER BY n")
+
+    by_columns = written()
+    monkeypatch.setattr(Table, "arrays", lambda *_: None)
+    assert by_columns == written() and len(by_columns[1]) >= 279

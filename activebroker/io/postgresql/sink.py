@@ -139,8 +139,8 @@ class PostgresSink(Sink):
 
     def _prepared(self, batch: Batch) -> tuple[Callable[[Any], None], Any]:
         self._table.fit(batch.type)
-        if self._table.copies and (arrays := self._table.arrays(batch)):
-            return self._table.copy, arrays
+        if arrays := self._table.arrays(batch):
+            return self._table.copy if self._table.copies else self._table.insert, arrays
         return self._table.write, self._table.rows(batch)
 
     def _attempt(self, write: Callable[[Any], None], rows: Any) -> str | None:

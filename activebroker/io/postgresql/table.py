@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Sequence
-from itertools import chain, groupby
+from itertools import chain, count, groupby
 from typing import Any
 
 import psycopg
@@ -13,6 +13,8 @@ import pyarrow.csv
 
 from activebroker.core.errors import ConnectorFailed, InvalidOption, shortened
 from activebroker.events import Batch, EventType
+from activebroker.events.columns.json_field import JsonField
+from activebroker.events.columns.json_rows import JsonRows
 from activebroker.events.columns.json_text import dumps
 from activebroker.events.columns.nested import ListOf
 from activebroker.io.postgresql import values
@@ -20,6 +22,7 @@ from activebroker.io.postgresql.database import Column, Database, explaining, qu
 from activebroker.io.postgresql.rounding import Rounding
 from activebroker.records import binary_fields
 from activebroker.records.natives import item_of
+from activebroker.records.spans import as_list
 from activebroker.records.target import Unfit
 
 log = logging.getLogger(__name__)
@@ -140,8 +143,11 @@ class Table:
         if batch.tombstones is not None:
             return None
         columns, rounding = self._columns, self._rounding
+        optional = {name for name, c in columns.items() if self.copies and not c.has_default}
         try:
-            arrays = values.arrays_of(batch, columns, self._omitted, rounding.check_values)
+            arrays = values.arrays_of(
+                batch, columns, self._omitted, rounding.check_values, optional
+            )
             needed = [*self._key, *(name for name in arrays if columns[name].not_null)]
             if any(arrays[name].null_count for name in needed):
                 return None
@@ -160,11 +166,18 @@ class Table:
                 pyarrow.csv.write_csv(arrays.slice(first, COPY_ROWS), text, _CSV)
                 copy.write(text.getvalue().to_pybytes())
 
+    def insert(self, arrays: pa.RecordBatch) -> None:
+        """Insert the rows, or upsert the last one of each key."""
+        texts = {name: JsonField(arrays[name].cast(pa.string())) for name in arrays.column_names}
+        rows = JsonRows(len(arrays), None, members=dict(texts)).texts()
+        if self._key:
+            keys = zip(*(texts[name].objects() for name in self._key), strict=True)
+            if len(latest := dict(zip(keys, count()))) < len(rows):
+                rows = rows.take(sorted(latest.values()))
+        self._insert(texts, b"[%b]" % b",".join(as_list(rows)))
+
     def rows(self, batch: Batch) -> list[tuple[Row, bool] | str]:
         """For `write`: each event's row and whether it deletes, or the reason why it has none."""
-        if not self.copies and (arrays := self.arrays(batch)):
-            names, texts = arrays.column_names, [e.cast("str").to_pylist() for e in arrays.columns]
-            return [(dict(zip(names, e, strict=True)), False) for e in zip(*texts, strict=True)]
         rows: list[tuple[Row, bool] | str] = []
         tombstones = batch.tombstones
         base64 = {*self._base64, *binary_fields.of_supplier(batch.supplier)}
@@ -213,7 +226,7 @@ class Table:
                 arrays = [pa.array([row.get(n) for row in run], pa.string()) for n in names]
                 self.copy(pa.record_batch(arrays, names))
             else:
-                self._insert(run)
+                self._insert(run[0], dumps(run))
 
     def _merge(self, rows: Sequence[tuple[Row, bool]]) -> None:
         """A statement cannot change a row twice, so the changes of each key are combined."""
@@ -233,15 +246,19 @@ class Table:
         if deleted:
             query = f"DELETE FROM {self._name} WHERE ({quoted(*self._key)}) IN ({keys})"
             run(query, dumps([*deleted.values()]).decode())
-        for names, group in shapes.items():
-            others = (n for n in names - {*self._key} if not self._columns[n].is_always_identity)
+        for group in shapes.values():
+            self._insert(group[0], dumps(group))
+
+    def _insert(self, names: Collection[str], rows: bytes) -> None:
+        """Insert or upsert a JSON array of rows that all have these columns."""
+        conflict = ""
+        if self._key:
+            others = (n for n in {*names} - {*self._key} if not self._columns[n].is_always_identity)
             changes = ", ".join(f"{name} = excluded.{name}" for name in map(quoted, others))
             action = f"UPDATE SET {changes}" if changes else "NOTHING"
-            self._insert(group, f"ON CONFLICT ({quoted(*self._key)}) DO {action}")
-
-    def _insert(self, rows: list[Row], conflict: str = "") -> None:
-        into = f"INSERT INTO {self._name} AS t ({quoted(*rows[0])}) OVERRIDING SYSTEM VALUE"
-        self._database.run(f"{into} {self._select(rows[0])} {conflict}", dumps(rows).decode())
+            conflict = f"ON CONFLICT ({quoted(*self._key)}) DO {action}"
+        into = f"INSERT INTO {self._name} AS t ({quoted(*names)}) OVERRIDING SYSTEM VALUE"
+        self._database.run(f"{into} {self._select(names)} {conflict}", rows.decode())
 
     def _select(self, names: Collection[str]) -> str:
         """Of the rows in $1. It converts as COPY does, where a cast would cut long strings."""

@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 
 from activebroker.events import Batch, EventType
 from activebroker.events.columns.containers import OptionalKey
-from activebroker.events.columns.json_text import JsonValue, dumps, loads
+from activebroker.events.columns.json_text import JsonValue, dumps, dumps_each, loads, object_lines
 from activebroker.events.columns.kinds import KIND, Kind
 from activebroker.events.columns.scalars import Bool, Dated, Float, Int, Str
 from activebroker.events.columns.temporal import timestamp_of_number
@@ -28,6 +28,7 @@ from activebroker.events.columns.values import Either
 from activebroker.events.match import Match
 from activebroker.io.postgresql.cells import fit_cells
 from activebroker.io.postgresql.database import Column
+from activebroker.io.postgresql.json_members import members_of
 from activebroker.records.encoders import each_content, json_messages
 from activebroker.records.nanoseconds import TOO_FINE, exact
 from activebroker.records.natives import item_of
@@ -43,6 +44,9 @@ NULL_DOCUMENT = b"\t \tnull \t"
 Check = Callable[[list[Any], Column], None]  # gets the values that are converted one by one
 _OFFSET = re.compile(r"[\d-]+[T ][\d:.]+ ?[+-]\d")
 _NAIVE = re.compile(r"^ *\d{4}[-/.]?\d\d?[-/.]?\d\d?([Tt ][\d:.]+)? *$")
+_IN_UTC = r"[\d-]+[T ][\d:.]+Z?"
+_INTEGER = r"0|-?[1-9]\d{0,30}"
+_FRACTION = r"-?(0|[1-9]\d*)\.\d+"
 # The strings of which a type would drop a part, and that part.
 _DROPPED = {
     "date": (re.compile(r"\d[T ](?=\d\d?:)[0:.]*[1-9]"), "time of day"),
@@ -261,9 +265,15 @@ def _quoted(text: str) -> str:
 
 
 def arrays_of(
-    batch: Batch, columns: dict[str, Column], omitted: set[str], check: Check
+    batch: Batch, columns: dict[str, Column], omitted: set[str], check: Check, optional: set[str]
 ) -> dict[str, pa.Array]:
-    """What Arrow writes to CSV as the columns' input. Raises if an event needs its own look."""
+    """What Arrow writes to CSV as the columns' input. Raises if an event needs its own look.
+    For the `optional` columns, NULL is the same as no value."""
+    if target_of(batch.type).is_json:
+        lines = bytes(object_lines(batch.columns.column(2)) or b"")
+        is_plain = lines and NULL_DOCUMENT not in lines
+        if is_plain and (members := members_of(lines, len(batch), columns, omitted, optional)):
+            return {n: _of_list(items, columns[n], check) for n, items in members.items()}
     by_columns = not (batch.type.is_dict or target_of(batch.type).has_twins)
     if (fields := fields_of(batch.type)) and by_columns:
         arrays = zip(fields.items(), batch.columns.columns[2:], strict=True)
@@ -292,6 +302,12 @@ def _of_array(kind: Kind, array: pa.Array, column: Column, check: Check) -> pa.A
         return array
     if item is Str and base in TEXTS and not _has_nul(array):
         return array
+    if issubclass(item, JsonValue):  # such as the keys and sums of a window over Json
+        numbers = f"{_INTEGER}|{_FRACTION}" if base in FRACTIONS else _INTEGER
+        if base in (*FRACTIONS, "int2", "int4", "int8") and _all_match(array, numbers):
+            return array
+        if base in TEXTS and _all_match(array, r'"[^"\\\x00-\x1f]*"'):
+            return pc.utf8_slice_codeunits(array, 1, -1)
     return _of_list(_documents(array) if item is JsonValue else kind.decode(array), column, check)
 
 
@@ -299,15 +315,26 @@ def _of_list(items: list[Any], column: Column, check: Check) -> pa.Array:
     classes, base = {*map(type, items)} - {NoneType}, column.base
     if classes in ({int}, {bool}) and base not in TIMES:
         return pa.array(items)
-    if classes == {msgspec.Raw} and base in FRACTIONS:
-        return pa.array([e and bytes(e) for e in items], pa.string())
-    is_text = classes == {str} and base in (*TEXTS, "timestamptz")
+    if classes <= {int, msgspec.Raw} and base in FRACTIONS:
+        texts = dumps_each(items).cast(pa.string())
+        return pc.if_else(pc.equal(texts, "null"), None, texts)
+    is_text = classes == {str} and base in (*TEXTS, "timestamp", "timestamptz")
     if is_text and not _has_nul(texts := pa.array(items, pa.string())):
-        return (
-            texts if base in TEXTS else pc.replace_substring_regex(texts, _NAIVE.pattern, r"\0 UTC")
-        )
+        if base == "timestamptz":
+            return pc.replace_substring_regex(texts, _NAIVE.pattern, r"\0 UTC")
+        if base in TEXTS or _all_match(texts, _IN_UTC):
+            return texts
+    if classes <= {int, str}:  # dates, and the bounds of windows, repeat
+        check(distinct := list(set(items)), column)
+        known = {value: text_of(value, column) for value in distinct}
+        return pa.array(list(map(known.get, items)), pa.string())
     check(items, column)
     return pa.array([text_of(value, column) for value in items], pa.string())
+
+
+def _all_match(texts: pa.Array, pattern: str) -> bool:
+    """False for a few texts, which are converted more quickly than the pattern is compiled."""
+    return len(texts) > 64 and not pc.match_substring_regex(texts, f"^({pattern})$").false_count
 
 
 def _has_nul(texts: pa.Array) -> bool:

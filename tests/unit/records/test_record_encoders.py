@@ -32,6 +32,7 @@ from activebroker.records import (
     json_messages,
     plain_rows,
 )
+from activebroker.records.plain import json_text
 
 
 class Side(Enum):
@@ -211,3 +212,28 @@ def test_rows_follow_the_header_of_an_existing_file():
 def test_a_result_of_an_untyped_window_is_an_object():
     batch = encode(ANY, [SimpleNamespace(day=date(2024, 1, 2), n=3)], "s", 1, 0)
     assert json_lines(batch) == (b'{"day":"2024-01-02","n":3}\n', [])
+
+
+MOMENTS = [datetime(2, 1, 1), datetime(1969, 12, 31, 23, 59, 59, 500), datetime(2024, 7, 1, 0, 1)]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "values"),
+    [
+        (datetime, [*MOMENTS, datetime.min, datetime.max]),
+        (Annotated[datetime, Zone("UTC")], [e.replace(tzinfo=UTC) for e in MOMENTS]),
+        (Annotated[datetime, Zone("Europe/London")], [e.replace(tzinfo=UTC) for e in MOMENTS]),
+        (date, [date.min, date.max]),
+        (Side, [Side.BUY]),
+        (Json, [1, 1.0, 1e22, 10**30, 'é"', {"a": [None]}]),
+        (list[float | None], [[], [0.5, None]]),
+        (list[float], [[math.nan]]),
+    ],
+)
+def test_a_long_column_is_written_as_its_single_values_are(annotation, values):
+    cls = make_dataclass("Row", [("value", annotation | None)])
+    batch = encode(EventType.of(cls), [cls(e) for e in [*values, None] * 40], "s", 0, 0).slice(
+        1, 70
+    )
+    assert json_messages(batch) == list(map(json_text, batch.contents()))
+    assert plain_rows(batch) == list(map(json.loads, json_messages(batch)))
