@@ -30,7 +30,7 @@ from activebroker.core.errors import (
     Unreachable,
     suggestion,
 )
-from activebroker.directory.engine.context import REPLICAS
+from activebroker.core.limits import REPLICAS
 from activebroker.fabric import JoinedHost
 from activebroker.fabric.broker.fabric_key import signing_key
 from activebroker.fabric.broker.startup import OnFailures, step_down

@@ -98,6 +98,9 @@ def _column(values: Any, frame: Frame) -> Any:
     if _is(values, "pandas", "Series"):
         values = _in_order(values, frame)
         values = values.to_numpy() if isinstance(values.dtype, np.dtype) else values.array
+        if values.dtype == object:  # Arrow does not know these two nulls after `hide_pandas`
+            pandas = sys.modules["pandas"]
+            values = np.where([v is pandas.NA or v is pandas.NaT for v in values], None, values)
     elif _is(values, "polars", "Series"):
         values = values.to_arrow()
     if hasattr(values, "isna") or isinstance(values, np.ma.MaskedArray):  # they know their nulls

@@ -122,7 +122,9 @@ def main() -> None:
         # Collections among the objects of modules, also at the exit, take a tenth of a short run.
         # Users' modules come later: their objects may have to be finalised.
         gc.disable()
-        _without_pandas()
+        from activebroker.core.pandas_import import hide_pandas
+
+        hide_pandas()
         import_module(f"activebroker.cli.commands.{sys.argv[1]}")
         if sys.argv[1] == "run":
             import_module("activebroker.cli.runner.start")
@@ -130,24 +132,6 @@ def main() -> None:
         gc.set_threshold(GARBAGE)
         gc.enable()
     app(owns_process=True)
-
-
-class _NoPandas:
-    def find_spec(self, name: str, *_: object, **__: object) -> None:
-        if name == "pandas":
-            raise ModuleNotFoundError(name)
-
-
-def _without_pandas() -> None:
-    """Make pyarrow's first array without its import of pandas, which takes as long as all the rest
-    of the start. pyarrow imports it later if it is needed."""
-    import pyarrow as pa
-
-    sys.meta_path.insert(0, finder := _NoPandas())
-    try:
-        pa.array([0])
-    finally:
-        sys.meta_path.remove(finder)
 
 
 def _show(error: Exception) -> None:

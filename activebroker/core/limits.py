@@ -44,5 +44,7 @@ MAX_SET_PREDICATES = 20_000
 MAX_SET_BYTES = 32 << 20
 MAX_DISTANT_SET_BYTES = 256 << 10  # by default, over a link that may be slow
 
+REPLICAS = 3  # of a registrar
+
 # In our own processes: new objects between two garbage collections
 GARBAGE = 20_000

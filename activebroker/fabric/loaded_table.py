@@ -35,11 +35,8 @@ from activebroker.filters.shipping.system_envelopes import pack_keeper
 from activebroker.filters.tables.checks import check_definition
 from activebroker.filters.tables.difference import difference
 from activebroker.filters.tables.store import Pin
-from activebroker.io import Url
-from activebroker.io.files import FileSource
-from activebroker.io.files.reader import Options
+from activebroker.io import Url, files
 from activebroker.io.schemes import SOURCES, url_of
-from activebroker.io.table_rows import read_rows
 from activebroker.io.url import FILE
 from activebroker.protocol.requests import OpenChannel
 from activebroker.protocol.specs import DIRECT
@@ -154,14 +151,19 @@ class _WholeTable(_SourcedTable[T_co]):
     """This process has all its rows."""
 
     def __init__(self, source: Any, key: Key, options: dict[str, Any]) -> None:
+        from activebroker.io.files.reader import Options  # the parsers are slow to import
+        from activebroker.io.table_rows import read_rows
+
         super().__init__(key, options)
         self._lock = threading.Lock()
-        self._followed: FileSource | None = None
+        self._followed: files.FileSource | None = None
         path = origin = ""
         if isinstance(source, str | PathLike):
             url = Url.parse(source, **options).expanded()
             path = str(Path(url.path).expanduser().absolute())
-            source = FileSource(replace(url, path=path, options={**url.options, "follow": False}))
+            source = files.FileSource(
+                replace(url, path=path, options={**url.options, "follow": False})
+            )
             self._followed = source if url.settings(Options).follow else None
             origin = str(source.url)
         elif options:
@@ -214,6 +216,8 @@ class _WholeTable(_SourcedTable[T_co]):
         return [(s.st_ino, s.st_size, s.st_mtime_ns, s.st_ctime_ns) for s in map(Path.stat, files)]
 
     def _refresh(self) -> None:
+        from activebroker.io.table_rows import read_rows
+
         with self._lock:
             while (stamp := self._look()) != self._stamp:
                 if self.spec.text and not any(size for _, size, *_ in stamp):  # as after `>`

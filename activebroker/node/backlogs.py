@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from activebroker.directory.engine.context import Done
+from typing import TYPE_CHECKING
+
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.effects import TakeBacklog
 from activebroker.protocol.orders import AwaitBacklog
+
+if TYPE_CHECKING:
+    from activebroker.directory.engine.context import Done
 
 
 def _is_behind(outlet: Outlet, subscriber: str) -> bool:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import itertools
+from typing import TYPE_CHECKING
 
-from activebroker.directory.engine.context import Done
 from activebroker.node.context import Context
 from activebroker.node.effects import DriveSource
 from activebroker.node.inputs import ConnectorReported, SourceDriven
 from activebroker.protocol.sources import SourceOrder
 from activebroker.protocol.status import Activity
+
+if TYPE_CHECKING:
+    from activebroker.directory.engine.context import Done
 
 ENDED_KEPT = 100  # connectors that have ended here, and can still be asked about
 

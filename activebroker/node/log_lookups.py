@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from activebroker.core.errors import LogUnavailable, revive
-from activebroker.directory.engine.context import Done
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.log_stage import LogStage
 from activebroker.node.effects import ReadLog
 from activebroker.node.inputs import LogRead
 from activebroker.protocol.orders import LocateInLog
 from activebroker.protocol.specs import Since
+
+if TYPE_CHECKING:
+    from activebroker.directory.engine.context import Done
 
 
 class Lookups:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, assert_never
+from typing import TYPE_CHECKING, Any, assert_never
 
 from msgspec.structs import replace
 
 from activebroker.core.errors import Cause, PayloadRefused, Unreachable, revive
 from activebroker.core.timeouts import SLOW_STORE, STORE_OPEN_TIMEOUT
-from activebroker.directory.engine.context import Done
 from activebroker.filters import Failure
 from activebroker.filters.pickling.imports import missing_modules
 from activebroker.filters.runners.failure_kinds import samples_of
@@ -120,6 +119,9 @@ from activebroker.protocol.watermarks import (
     TellSuppliers,
     Warn,
 )
+
+if TYPE_CHECKING:
+    from activebroker.directory.engine.context import Done
 
 log = logging.getLogger(__name__)
 

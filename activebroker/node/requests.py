@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -15,7 +15,6 @@ from activebroker.core.errors import (
     ProtocolError,
     Unreachable,
 )
-from activebroker.directory.engine.context import Done
 from activebroker.node.components import Components
 from activebroker.node.dataplane.table_replicas import PROGRAM, Stores
 from activebroker.node.effects import (
@@ -32,6 +31,9 @@ from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ChangeRequest, CloseChannel, Join, Leave, Question
 from activebroker.protocol.tables import ReadTable, TableState
 from activebroker.protocol.totals import ReportTotals
+
+if TYPE_CHECKING:
+    from activebroker.directory.engine.context import Done
 
 log = logging.getLogger(__name__)
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from msgspec import structs
 
-from activebroker.directory.engine.context import Done
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.subscription_switch import Switch, above
 from activebroker.node.dataplane.inlets import Inlets
@@ -24,6 +24,9 @@ from activebroker.protocol.orders import (
     SwitchOrder,
 )
 from activebroker.protocol.specs import NOWHERE, Offsets, later
+
+if TYPE_CHECKING:
+    from activebroker.directory.engine.context import Done
 
 # Bytes of credit that are given in advance. Marks come after events, and a consumer that waits for
 # its switch takes none.

@@ -1,12 +1,13 @@
 """The runtime: drives a node with real threads, time and sockets. Start with `runtime.py`."""
 
+from activebroker.core.pandas_import import warm_up
 from activebroker.node.execution.executor import MakeRunner, python_runner
 from activebroker.runtime.condition import turn
 from activebroker.runtime.consume.backlog import Gap, SlowPolicy, WhenSlow
 from activebroker.runtime.consume.queue import EventQueue
 from activebroker.runtime.logs import open_log
 from activebroker.runtime.publish.buffer import PublishBuffer
-from activebroker.runtime.runtime import Runtime, Succession, warm_up
+from activebroker.runtime.runtime import Runtime, Succession
 
 __all__ = [
     "EventQueue",

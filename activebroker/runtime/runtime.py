@@ -15,10 +15,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import pyarrow as pa
-
 from activebroker.core.errors import ActiveBrokerError, Closed, ProtocolError, Unreachable
 from activebroker.core.names import member_of
+from activebroker.core.pandas_import import defer_pandas, warm_up
 from activebroker.core.timeouts import DIRECTORY_SILENCE
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import TypeRegistry
@@ -111,7 +110,9 @@ class Runtime:
         head: Head | None = None,
         limits: Policy = IN_THREADS,
     ) -> None:
-        warm_up()
+        if directory is None or member.is_broker:
+            warm_up()
+        defer_pandas()  # a client that only publishes never needs it
         self.name = member.name
         self.registry = TypeRegistry() if succession is None else succession.registry
         self.transport = transport
@@ -260,6 +261,7 @@ class Runtime:
 
     def open_inlet(self, inlet: int, queue: EventQueue) -> None:
         """Let the events of a subscription go to a queue; the directory connects it after this."""
+        warm_up()
         self._subscriptions.queues[inlet], queue.inlet = queue, inlet
         queue.attach(lambda flow, nbytes: self.post(BatchConsumed(queue.inlet, flow, nbytes)))
         if self._ended is not None:  # second, as in `Requests._ask`
@@ -479,12 +481,6 @@ class Runtime:
         """How long to wait for frames, in seconds; None: until something comes."""
         timer, relief = self._effects.timers.next(), POOL.relieve()
         return timer if relief is None else relief if timer is None else min(timer, relief)
-
-
-def warm_up() -> None:
-    """Make pyarrow's first array, which imports pandas if that is installed. That may take seconds:
-    better now than during a stream, a call, or after a name was claimed."""
-    pa.array([0])
 
 
 _RUNNING: weakref.WeakSet[Runtime] = weakref.WeakSet()

@@ -4,13 +4,31 @@ Importing this package does not import pyspark: an install without it gets `Miss
 to do, from the first call that needs it.
 """
 
-from activebroker.spark.dataframe.apply import apply
-from activebroker.spark.dataframe.transpile import transpile_udfs
-from activebroker.spark.dataframe.udf import udf
-from activebroker.spark.jobs.place import SparkPlace
-from activebroker.spark.jobs.runner import SparkRunner
-from activebroker.spark.jvm.java import java_home
-from activebroker.spark.jvm.session import session, stop
+from typing import TYPE_CHECKING
+
+from activebroker.core.imports import lazy_exports
+
+if TYPE_CHECKING:
+    from activebroker.spark.dataframe.apply import apply
+    from activebroker.spark.dataframe.transpile import transpile_udfs
+    from activebroker.spark.dataframe.udf import udf
+    from activebroker.spark.jobs.place import SparkPlace
+    from activebroker.spark.jobs.runner import SparkRunner
+    from activebroker.spark.jvm.java import java_home
+    from activebroker.spark.jvm.session import session, stop
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "dataframe.apply": "apply",
+            "dataframe.transpile": "transpile_udfs",
+            "dataframe.udf": "udf",
+            "jobs.place": "SparkPlace",
+            "jobs.runner": "SparkRunner",
+            "jvm.java": "java_home",
+            "jvm.session": "session stop",
+        },
+    )
 
 __all__ = [
     "SparkPlace",

@@ -15,15 +15,11 @@ import socket
 import sys
 import traceback
 import warnings
-from collections.abc import Sequence
 from contextlib import suppress
-from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
-from types import ModuleType
 from typing import NoReturn
 
-import pyarrow as pa
-
+from activebroker.core.pandas_import import hide_pandas
 from activebroker.workers import confinement, worker_main
 from activebroker.workers.messages import NUMBER
 
@@ -66,38 +62,11 @@ def main(file: int, broker: int, confined: bool) -> NoReturn:
 def _prepare(confined: bool) -> None:
     if confined:
         confinement.unavailable()  # which imports its libraries
-    # With its first array Arrow would import pandas, which takes longer than all the rest.
-    if "pandas" not in sys.modules:
-        sys.meta_path.insert(0, finder := _PandasFinder())
-        pa.array([0])
-        finder.hides = False
+    hide_pandas()
     for stream in (sys.stdout, sys.stderr):
         with suppress(AttributeError):
             stream.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     gc.freeze()  # a collection would write to all pages, and so copy them
-
-
-class _PandasFinder:
-    """Hides pandas from Arrow, and tells it once a filter has imported that."""
-
-    hides = True
-
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        if name == "pandas" and self.hides:
-            raise ModuleNotFoundError(name)
-        if name != "pandas" or (spec := PathFinder.find_spec(name)) is None or not spec.loader:
-            return None
-        run = spec.loader.exec_module
-
-        def exec_module(module: ModuleType) -> None:
-            run(module)
-            with suppress(ImportError):
-                pa.array([0]).to_pandas()
-
-        spec.loader.exec_module = exec_module  # type: ignore[method-assign]
-        return spec
 
 
 def _fork(control: socket.socket, file: int, libc: ctypes.CDLL) -> int:

@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+import activebroker as ab
+
 DEVICE = """
 import sys
 import activebroker as ab
@@ -22,5 +24,104 @@ with ab.Fabric() as fabric:
 
 @pytest.mark.slow
 def test_only_a_process_that_derives_imports_the_analysis() -> None:
-    printed = subprocess.check_output([sys.executable, "-c", DEVICE], text=True, timeout=120)
+    printed = output_of(DEVICE)
     assert printed.split() == ["False", "True"]
+
+
+PUBLISHER = """
+import gc, sys
+import activebroker as ab
+
+sensor = ab.connect(*sys.argv[1:]).channel("readings", ab.Json).supplier()
+for count in (1, 2000):
+    for number in range(count):
+        sensor.publish({"number": number})
+    sensor.flush()
+assert gc.isenabled()
+print(*sys.modules)
+"""
+UNNEEDED = {
+    "activebroker.directory.engine",
+    "activebroker.directory.model.graph",
+    "activebroker.io.driver.reader",
+    "activebroker.io.files.source",
+    "activebroker.patterns",
+    "activebroker.records.decoding",
+    "activebroker.records.encoders",
+    "activebroker.spark.dataframe",
+    "activebroker.windows",
+    "predicate_extract.analysis",
+    *("asyncio", "importlib.metadata", "pandas", "pyarrow.csv", "pyarrow.json", "rich", "yaml"),
+}
+
+
+def output_of(code: str, *arguments: str) -> str:
+    return subprocess.check_output([sys.executable, "-c", code, *arguments], text=True, timeout=120)
+
+
+@pytest.mark.slow(ci=True)
+def test_a_publisher_imports_no_directory_analysis_parser_or_pandas() -> None:
+    broker = ab.serve("atlanta", "tcp://127.0.0.1:*", key := ab.generate_key())
+    try:
+        with ab.connect(address := broker.transport.address, key) as fabric:
+            fabric.channel("readings", ab.Json).subscribe(lambda event: None)
+            assert not UNNEEDED & set(output_of(PUBLISHER, address, key).split())
+    finally:
+        broker.stop()
+
+
+DEFERRED = """
+import atexit, sys
+import pyarrow as pa
+from activebroker.core.pandas_import import defer_pandas
+
+defer_pandas()
+times = pa.array([1], pa.timestamp("ns"))
+assert "pandas" not in sys.modules
+
+@atexit.register  # as late as a flush can be
+def convert():
+    exec(sys.argv[1])
+    import pandas as pd
+
+    assert pa.array(pd.Series([1.0, float("nan")])).null_count == 1
+    assert pa.array(pd.Series(["a", pd.NA], dtype=object)).null_count == 1
+    assert pa.array([pd.Timestamp(1)], times.type) == times
+    assert pa.table(pd.DataFrame({"a": [1]})).num_rows == 1
+    print("converted")
+"""
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("first", ["", "assert times[0].as_py().nanosecond", "times.to_numpy()"])
+def test_pyarrow_converts_alike_when_pandas_is_imported_late(first: str) -> None:
+    assert output_of(DEFERRED, first) == "converted\n"
+
+
+HIDDEN = """
+from dataclasses import dataclass
+from activebroker.core.pandas_import import hide_pandas
+
+hide_pandas()
+import pandas as pd
+import activebroker as ab
+
+@dataclass
+class Row:
+    name: str | None
+
+def unnamed(frame):
+    return {"name": pd.Series([pd.NA] * len(frame), dtype=object)}
+
+with ab.Fabric() as fabric:
+    rows = fabric.channel("rows", Row)
+    results = rows.map_batches(unnamed, format="pandas", output=Row).subscribe()
+    rows.supplier().publish(Row("a"))
+    rows.close()
+    print([event.content.name for event in results])
+"""
+
+
+@pytest.mark.slow
+def test_the_nulls_of_pandas_are_results_in_a_process_that_has_hidden_it() -> None:
+    assert output_of(HIDDEN) == "[None]\n"

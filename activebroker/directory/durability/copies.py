@@ -18,8 +18,9 @@ import msgspec
 from msgspec.structs import replace
 
 from activebroker.core.errors import Cause, DataUnavailable, InvalidOption, UnknownPlace
+from activebroker.core.limits import REPLICAS
 from activebroker.core.timeouts import COPY_LAG_WARNING, COPY_REPLACEMENT_TIMEOUT, STORE_TIMEOUT
-from activebroker.directory.engine.context import REPLICAS, Context, Done
+from activebroker.directory.engine.context import Context, Done
 from activebroker.protocol.copies import (
     BLOCK,
     EMPTY,

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
+from activebroker.core.limits import REPLICAS
 from activebroker.core.timeouts import DISTANT_ORDER_TIMEOUT, ORDER_TIMEOUT
 from activebroker.directory.model.channels import Derived, Made, Relay
 from activebroker.directory.model.graph import Graph
@@ -20,7 +21,6 @@ from activebroker.protocol.messages import Body, CallBody
 from activebroker.protocol.specs import Member
 from activebroker.protocol.timers import DirectoryTimer
 
-REPLICAS = 3  # of a registrar
 Done = Callable[[Any, ActiveBrokerError | None], None]
 
 

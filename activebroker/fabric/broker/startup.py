@@ -223,7 +223,8 @@ def join_fabric(
     """Start a node and join the fabric of the broker at `address`. `listen`: see `connect`;
     `advertise`, `replace`, `again`, `helpers`, `data`, `limits`: see `serve`. With the id of a
     `fabric`, it joins no other."""
-    warm_up()  # before the name is claimed: until this node joins, another may get it
+    if is_broker:
+        warm_up()  # before the name is claimed: until this node joins, another may get it
     again = again or (succession is not None and bool(succession.before.reason))
     # Brokers, and programs that join again, repeat their attempts by themselves.
     waits = not (is_broker or is_guest or again)

@@ -19,12 +19,12 @@ from contextvars import ContextVar
 from typing import TypeVar
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreachable
+from activebroker.core.pandas_import import warm_up
 from activebroker.core.timeouts import DEPARTURE_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import TypeRegistry
 from activebroker.node.effects import Legacy
 from activebroker.node.program import Answer, Ask, Program
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
-from activebroker.runtime.runtime import warm_up
 
 log = logging.getLogger(__name__)
 

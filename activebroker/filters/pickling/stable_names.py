@@ -10,6 +10,7 @@ from __future__ import annotations
 import pkgutil
 import sys
 from functools import cache
+from importlib import import_module
 from types import ModuleType
 from typing import Any
 
@@ -102,7 +103,10 @@ def stable_name(module: str, qualname: str = "") -> str | None:
 def resolve(name: str) -> Any:
     """What has a stable name. Raises ImportError, AttributeError or ValueError if nothing has."""
     first, dot, rest = name.partition(".")
-    return pkgutil.resolve_name(INTERNAL.get(first, first) + dot + rest)
+    path = INTERNAL.get(first, first) + dot + rest
+    # The package comes first: two threads that enter it by different modules can fail to import it.
+    import_module(".".join(path.partition(":")[0].split(".")[:2]))
+    return pkgutil.resolve_name(path)
 
 
 def by_former_path(module: str, qualname: str) -> Any:

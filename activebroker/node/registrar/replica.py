@@ -10,7 +10,7 @@ from functools import cache
 
 import msgspec
 
-from activebroker.directory.engine.context import REPLICAS
+from activebroker.core.limits import REPLICAS
 from activebroker.node.execution.block_store import Store
 from activebroker.node.registrar.machine import Differs, Output, Registrar
 from activebroker.node.registrar.messages import Command, Kind, Parts

@@ -7,6 +7,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
 
+from activebroker import records
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.events import Batch
 from activebroker.filters import RunResult
@@ -16,7 +17,6 @@ from activebroker.io.paced_sink import Backlog, PacedSink
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.stage.pace import WORK_SECONDS
 from activebroker.node.execution.sink_writer import SinkWriter, Span
-from activebroker.records import json_messages
 from activebroker.runtime.connectors.sink_target import SinkTarget
 
 OFFERED = 1000  # events, beside a sink's lookahead
@@ -90,7 +90,7 @@ class PacedWriter(SinkWriter):
             by_seq = self._spec.input.sequenced and upto[1] < COUNTED
             counts = batch.seqs if by_seq else Chunk(batch, upto=upto).rows
             for first in range(skip, len(batch), ENCODED):
-                texts = json_messages(batch.slice(first, min(ENCODED, len(batch) - first)))
+                texts = records.json_messages(batch.slice(first, min(ENCODED, len(batch) - first)))
                 for count, text in zip(
                     counts[first : first + ENCODED].tolist(), texts, strict=True
                 ):

@@ -5,14 +5,13 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
 from activebroker.events import EventType, TypeRegistry
 from activebroker.io import Source, Url
 from activebroker.io.driver.partition import Partition
-from activebroker.io.driver.reader import Reader
 from activebroker.io.driver.readers import Readers
 from activebroker.io.schemes import SOURCES, source_at
 from activebroker.node.inputs import Input
@@ -22,6 +21,9 @@ from activebroker.records import binary_fields
 from activebroker.runtime.connectors.factory import OWN, unpack
 from activebroker.runtime.requests import Requests
 from activebroker.transport import Transport
+
+if TYPE_CHECKING:
+    from activebroker.io.driver.reader import Reader
 
 
 class Driver(Protocol):
@@ -49,6 +51,8 @@ class SourceThreads(Readers):
         self._threads: list[threading.Thread] = []
 
     def _started(self, order: StartSource) -> Reader:
+        from activebroker.io.driver.reader import Reader  # the parsers are slow to import
+
         host = _Host(self._driver, self._key, order)
         reader = Reader(order, host, has_thread=True)
         thread = threading.Thread(target=host.run, args=[reader], name="activebroker source")

@@ -8,9 +8,12 @@ from collections import deque
 from collections.abc import Callable, Iterator
 
 from activebroker.core.errors import ActiveBrokerError, Closed
+from activebroker.core.pandas_import import warm_up
 from activebroker.events import ANY
 from activebroker.io.driver.partition import Partition
+from activebroker.matching import EVERYTHING
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.subscribers import FEW
 from activebroker.node.effects import DrainSupplier, EndSupplier, Legacy, TakeBacklog
 from activebroker.node.inputs import BacklogTaken, BatchPublished, Input, SupplierDrained
 from activebroker.runtime.publish.batch_size import LONGEST, rows_wanted
@@ -51,11 +54,18 @@ class PartitionBuffer(PublishBuffer):
         self.partition.close(error)
 
 
+def _selects(outlet: Outlet) -> bool:
+    """Whether an outlet evaluates predicates or uses its index."""
+    subscribers = outlet.subscribers.data.values()
+    return len(subscribers) > FEW or any(each.interest != EVERYTHING for each in subscribers)
+
+
 class Supplies:
     """Turns what is published into inputs for the node, and ends buffers with their outlets."""
 
     def __init__(self) -> None:
         self.buffers: dict[int, PublishBuffer] = {}
+        self._is_warm = "pandas" in sys.modules
         self.filled: deque[int] = deque()  # outlets with events to take
         self._draining: dict[int, bool] = {}  # buffers to empty before their outlets end
         # By outlet: the number of each `TakeBacklog`, and how many events it waits for.
@@ -91,6 +101,9 @@ class Supplies:
         if outlet is not None and isinstance(buffer, PartitionBuffer):
             yield from buffer.partition.inputs(outlet)
         elif outlet is not None and buffer is not None:
+            if not self._is_warm and _selects(outlet):
+                self._is_warm = True
+                warm_up()  # with the first event, and not when a burst needs columns
             published, began, used = buffer.published, time.monotonic(), time.thread_time()
             until = began + LONGEST
             while outlet.ready and (batch := buffer.take(outlet.room)) is not None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.pandas_import import warm_up
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
 from activebroker.events import TypeRegistry
 from activebroker.filters import Envelope, Payload, load
@@ -83,6 +84,7 @@ class StageThreads:
         if isinstance(executor, Supervisor) and executor.loads_at_once:
             self._post(executor.load())  # which takes less than to wake a thread
         else:
+            worker.strand.do(warm_up)
             worker.strand.do(lambda: self._post(executor.load()))
         if isinstance(spec.role, SinkRole):
             worker.strand.do(lambda: _prepare(executor))

@@ -21,8 +21,8 @@ from activebroker.core.errors import (
     UnknownChannel,
     Unreachable,
 )
+from activebroker.core.limits import REPLICAS
 from activebroker.core.timeouts import ORDER_TIMEOUT
-from activebroker.directory.engine.context import REPLICAS
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
 from activebroker.simulation.model import edge_faults

@@ -11,8 +11,8 @@ from typing import Any
 
 from msgspec import structs
 
+from activebroker.core.limits import REPLICAS
 from activebroker.core.timeouts import PROGRAM_RETURN_TIMEOUT
-from activebroker.directory.engine.context import REPLICAS
 from activebroker.node.effects import Legacy
 from activebroker.node.node import Node
 from activebroker.node.registrar.node import ReplicatedNode

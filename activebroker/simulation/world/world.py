@@ -11,8 +11,8 @@ import simpy
 from msgspec import structs
 from simpy.events import Event
 
+from activebroker.core.limits import REPLICAS
 from activebroker.core.names import member_of
-from activebroker.directory.engine.context import REPLICAS
 from activebroker.events import EventType
 from activebroker.node.effects import Legacy
 from activebroker.node.inputs import FrameArrived, PeerEnded

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from functools import partial
 
-from activebroker.directory.engine.context import REPLICAS
+from activebroker.core.limits import REPLICAS
 from activebroker.node.registrar.replica import next_voters
 from activebroker.protocol.specs import Member
 from activebroker.replication import raft

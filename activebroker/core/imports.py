@@ -1,0 +1,40 @@
+"""Shortens the start of a process: names that are imported on first use, and bulk imports."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Any
+
+
+def lazy_exports(
+    package: str, modules: Mapping[str, str]
+) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
+    """Return `__getattr__` and `__dir__` for a package that imports its names on first use.
+    `modules` maps each submodule to its names, which are separated by spaces."""
+    homes = {name: module for module, names in modules.items() for name in names.split()}
+    namespace = vars(sys.modules[package])
+
+    def load(name: str) -> Any:
+        if name not in homes:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        namespace[name] = getattr(import_module(f"{package}.{homes[name]}"), name)
+        return namespace[name]
+
+    return load, lambda: sorted({*namespace, *homes})
+
+
+@contextmanager
+def collector_paused() -> Iterator[None]:
+    """Suspend garbage collection during imports, which create many objects and little garbage."""
+    was_enabled = gc.isenabled()
+    if was_enabled:
+        gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

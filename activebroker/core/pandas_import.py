@@ -1,0 +1,73 @@
+"""Decides when pyarrow imports pandas, which takes longer than pyarrow's own import.
+
+If pandas is installed, pyarrow imports it from two places. Its Python layer does so for the first
+array, and can be made to try again later. Its C++ layer does so to infer a type or to convert to
+numpy, and tries only once.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextvars import ContextVar
+from functools import cache
+from importlib import import_module
+from typing import Any
+
+import pyarrow as pa
+
+from activebroker.core.imports import collector_paused
+
+_HIDDEN = ContextVar("pandas is hidden", default=False)
+
+
+@cache
+def warm_up() -> None:
+    """Let pyarrow import pandas now, and not during a stream or a call."""
+    with collector_paused():
+        pa.array([0])
+
+
+@cache
+def defer_pandas() -> None:
+    """Let pyarrow make arrays of a given type without importing pandas. No result changes."""
+    # A flush at the exit may import pandas, and Python would then refuse this module.
+    import_module("concurrent.futures.thread")
+    if _make_first_array(pa.int64()):
+        # Scalars use this name, and need pandas for nanoseconds even if nobody has imported it.
+        pa.lib._pandas_api = type(pa.lib._pandas_api)()
+
+
+def hide_pandas() -> None:
+    """Keep pyarrow from importing pandas. Only for our own processes: the C++ layer will never
+    recognise `pandas.NA`, `NaT` or the nanoseconds of a `Timestamp` among Python objects."""
+    _make_first_array(None)
+
+
+def _make_first_array(type: pa.DataType | None) -> bool:
+    """Make an array while pandas is hidden. Return False if that is too late or not possible."""
+    shim = getattr(pa.lib, "_pandas_api", None)
+    if shim is None or "pandas" in sys.modules:
+        return False
+    sys.meta_path.insert(0, _Finder(shim))
+    token = _HIDDEN.set(True)
+    try:
+        pa.array([0], type)
+    finally:
+        _HIDDEN.reset(token)
+    return True
+
+
+class _Finder:
+    """Hides pandas, and resets pyarrow's Python layer when somebody imports pandas later."""
+
+    def __init__(self, shim: Any) -> None:
+        self._shim = shim
+
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        if name != "pandas":
+            return
+        if _HIDDEN.get():
+            raise ModuleNotFoundError(name)
+        shim, self._shim = self._shim, None
+        if shim is not None:
+            shim.__init__()
