@@ -292,6 +292,33 @@ def test_a_chain_decodes_only_what_it_reads(monkeypatch: pytest.MonkeyPatch) -> 
     assert parsed - {()} == {("k",), ("x",)} and batch.contents() == [{"e": 2}] * 300
 
 
+@pytest.mark.slow(ci=True)
+def test_dead_letters_of_a_chain_are_whole_and_can_be_replayed() -> None:
+    with ab.Fabric() as fabric:
+        rates, rows = fabric.channel("rates", ab.Json), fabric.channel("rows", ab.Json)
+        t, keeper = rates.table(key="k"), rates.supplier("a")
+        joined = rows.map(lambda r: r | {"rate": t[r["k"]]["rate"]})
+        last = joined.map(lambda r: {"e": r["rate"] / r["n"]})
+        events = iter(last.subscribe())
+
+        def put(key: int) -> None:
+            keeper.publish({"k": key, "rate": key + 2})
+            keeper.flush()
+            t.sync()
+
+        put(0)
+        contents = [{"k": int(n == -100), "n": n, "unread": [n]} for n in range(-9000, 500)]
+        rows.supplier("b").publish_batch(contents)
+        expected = [{"e": 2 / r["n"]} for r in contents if r["n"] and not r["k"]]
+        assert [next(events).content for _ in expected] == expected
+        for step, content in ((joined, contents[8900]), (last, contents[9000] | {"rate": 2})):
+            step.errors.wait(1)
+            assert step.extraction.transform
+            assert [letter.event.content for letter in step.errors] == [content]
+        put(1)
+        assert joined.errors.replay() == 1 and next(events).content == {"e": -0.03}
+
+
 @pytest.mark.parametrize("places", [0, 1, 2, 6, 15])
 def test_rounding_is_that_of_python(places: int) -> None:
     rng = Random(places)
