@@ -17,7 +17,8 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, Closed
 from activebroker.core.timeouts import SOURCE_STOP_TIMEOUT
-from activebroker.events import EventType
+from activebroker.events import JSON, EventType
+from activebroker.events.columns.json_reads import LaterReads
 from activebroker.io.connector import Context
 from activebroker.io.driver.backlog import Backlog
 from activebroker.io.driver.committer import Committer
@@ -73,6 +74,7 @@ class Reader:
         self._set = ParsedSet()
         self._for_parser: Predicate | None = None  # made when a block needs it: it may take seconds
         self._fields: Projection = None
+        self._reads = LaterReads()
         self._paced: Paced | None = None
         self._applied: Demand | None = None  # passed to the source
         self._asks: deque[int] = deque()  # the numbers of `AwaitDemand`
@@ -263,7 +265,7 @@ class Reader:
                 self._fields = projection.union(*(each.needs for each in demand))
                 if isinstance(source, ColumnarSource) and source.guarantee == "exactly once":
                     source.want_fields(self._fields)
-                self._applied = demand
+                self._applied, self._reads = demand, LaterReads()
                 self._monitor.set(predicate=str(self._predicate), guarantee=source.guarantee)
         self._answer(self._asks, asked)
 
@@ -288,6 +290,9 @@ class Reader:
             with reading(records.origin), using_keys(keys), paced:
                 decoded = records.block.decode(type, self._for_parser)
             batch = numbered.batch(decoded, type, self._host.time_ns())
+            if batch is not None and type is JSON:
+                batch._json_rows().reads = self._reads
+            self._reads.records += decoded.read
             taken = partition.offer(batch, numbered.after, self._demand, keys)
             taken.add_done_callback(lambda _: self._host.wake())
             try:
@@ -300,7 +305,8 @@ class Reader:
         """Users' own blocks get the whole type."""
         if not isinstance(block, Parsed):
             return self._type
-        block.read_paths = self._fields or read_by(self._predicate)
+        known = self._fields or read_by(self._predicate) or ()
+        block.read_paths = tuple(dict.fromkeys((*known, *self._reads.paths)))
         if (type := block.type_for(self._type, self._fields)) is None:
             raise _Outdated
         return type
