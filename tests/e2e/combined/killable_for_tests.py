@@ -64,6 +64,9 @@ class Cluster:
             process.join()
             process.close()
 
+    def pid(self, name: str) -> int | None:
+        return self._running[name].pid
+
     def close(self) -> None:
         self.kill(*self._running)
 
