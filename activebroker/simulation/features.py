@@ -85,6 +85,7 @@ class Feature(StrEnum):
     HISTORY = auto()  # the chain starts in the past of the spools
     OBJECT_STORE = auto()  # has the logs
     PREDICATE_SET = auto()  # of rules or subscribers, however few
+    JSON = auto()  # is the type of the chain's channels
 
 
 F = Feature
@@ -132,6 +133,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.GATEWAY: 0.12,
     F.OBJECT_STORE: 0.5,  # of the jobs that have a log anyway
     F.PREDICATE_SET: 0.15,
+    F.JSON: 0.2,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),

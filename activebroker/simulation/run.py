@@ -12,6 +12,7 @@ from functools import partial
 
 from activebroker.directory.engine import bursts
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
+from activebroker.events import batch
 from activebroker.filters.runners.transformer import Transformer
 from activebroker.filters.shipping import each as each_rule
 from activebroker.io.driver import partition
@@ -117,12 +118,18 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
     )
 
 
+# The numbers of rows from which JSON takes the column paths.
+JSON_THRESHOLDS: list[tuple[object, str]] = [(batch, "LEAST_JSON_ROWS")]
+
+
 @contextmanager
 def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
     """Let a small and short run reach the code for large and long ones."""
     low: dict[tuple[object, str], float] = {(Transformer, "LEAST_ROWS"): 2, (decoding, "_FEW"): 1}
     if scenario.job and scenario.job.blooms:
         low[key_set, "MOST_LISTED"] = 2
+    if scenario.job and scenario.job.json:
+        low |= dict.fromkeys(JSON_THRESHOLDS, 1 + scenario.seed % 3)
     if scenario.options.set_cost:
         for module, most in ((each_rule, 1), (interest, 0), (bursts, 1), (partition, 1)):
             low[module, "MAX_PUSHED_PREDICATES"] = most

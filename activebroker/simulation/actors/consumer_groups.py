@@ -46,7 +46,8 @@ class Groups:
 
     STEPS = ("join group", "leave group", "commit", "reset group")
 
-    def __init__(self, users: Users) -> None:
+    def __init__(self, users: Users, has_keys: bool = True) -> None:
+        self._has_keys = has_keys
         self._users, self._world = users, users.world
         self._groups: dict[tuple[str, int], Group] = {}
         self._members: dict[GroupMember, Member] = {}
@@ -130,7 +131,7 @@ class Groups:
 
     def _group(self, log: Channel, number: int) -> Group:
         if (log.name, number) not in self._groups:
-            name, key, selects = f"g{number}", KEYS[number % 4], number % 3 == 2
+            name, key, selects = f"g{number}", KEYS[number % 4] * self._has_keys, number % 3 == 2
 
             def wants(row: Row) -> bool:
                 return row.group > 1 or not selects

@@ -14,6 +14,7 @@ from activebroker.events import Batch
 from activebroker.events.positioned import Positions
 from activebroker.node.group_member import GroupMember
 from activebroker.simulation.model.logs import MemoryLog
+from activebroker.simulation.model.rows import values_of
 from activebroker.simulation.world.timeline import Course
 
 
@@ -27,7 +28,7 @@ class Row(NamedTuple):
 
 
 def rows_of(batch: Batch, positions: Positions) -> list[Row]:
-    values = (batch.columns.column(name).to_pylist() for name in ("n", "group"))
+    values = (values_of(batch, name) for name in ("n", "group"))
     return [
         Row(int(position), supplier_in(batch.supplier), n, group)
         for position, n, group in zip(positions, *values, strict=True)

@@ -13,7 +13,7 @@ from activebroker.core.combinations import combine
 from activebroker.core.errors import Cause, NameTaken
 from activebroker.core.names import PARTIAL
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
-from activebroker.events import EventType, TypeDescription, TypeRegistry, load
+from activebroker.events import JSON, EventType, TypeDescription, TypeRegistry, load
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.format import loads
@@ -21,7 +21,7 @@ from activebroker.protocol.letters import Letter, Page, ReadLetters, ReplayLette
 from activebroker.protocol.requests import Derive, DescribeFilter, Move, ReadShared
 from activebroker.protocol.specs import LogSpec, Partitioning, Since
 from activebroker.simulation.features import Feature
-from activebroker.simulation.jobs import code
+from activebroker.simulation.jobs import code, json_filters
 from activebroker.simulation.jobs.filters import MAX_JUMP, READING, UNWANTED, Adapter, HostCrash
 from activebroker.simulation.jobs.oracle import STREAMS, TableHistory
 from activebroker.simulation.jobs.programs import AGAIN, LOOK, OWNER, Programs, Script, succeeded
@@ -30,6 +30,7 @@ from activebroker.simulation.model.filters import All, payload_of
 from activebroker.simulation.model.handles import Answered
 from activebroker.simulation.model.job import (
     ALIGNED,
+    CHANGES,
     FUNCTIONS,
     JOINS,
     LEFT,
@@ -41,6 +42,7 @@ from activebroker.simulation.model.job import (
     Narrow,
 )
 from activebroker.simulation.model.machines import given_up
+from activebroker.simulation.model.rows import records_of
 from activebroker.simulation.model.scenario import HUB, Step
 from activebroker.simulation.world.seats import WorkerCrash
 from activebroker.simulation.world.user_records import Channel
@@ -57,6 +59,7 @@ class Chain:
 
     def __init__(self, programs: Programs, job: Job, suppliers: list[str]) -> None:
         self.job, self.links = job, job.links
+        self.type = JSON if job.json else READING
         self.channels: dict[str, Channel] = {}
         self.narrow: dict[str, Narrow] = {}  # the exact filters beside the chain, by channel
         self.depth = 0  # so many links are derived
@@ -104,6 +107,7 @@ class Chain:
             link.reads,
             link.projects,
             link.kind == "rules" and self._world.options.set_cost > 0,
+            self.job.json,
         )
 
     def _failure(self, link: Link) -> type[Exception] | None:
@@ -120,7 +124,7 @@ class Chain:
 
     def type_at(self, depth: int) -> EventType:
         name = self.name_at(depth)
-        return code.packed(self._codes[name]).output if name in (*OPERATORS, "rules") else READING
+        return code.packed(self._codes[name]).output if name in (*OPERATORS, "rules") else self.type
 
     # --- places -------------------------------------------------------------------------------
 
@@ -158,12 +162,13 @@ class Chain:
         return any(each.kind in JOINS for each in self.links[self.job.live :])
 
     def log(self, parent: str, name: str, place: int) -> Script[None]:
-        envelope, spec = code.plain(All, READING), LogSpec(name, 0, compression=place % 2 == 1)
+        type = READING if parent == CHANGES else self.type
+        envelope, spec = code.plain(All, type), LogSpec(name, 0, compression=place % 2 == 1)
         if (job := self.job).in_store:
             spec = replace(spec, path=f"s3://bucket/{name}", segment_bytes=job.segment_bytes)
             spec = replace(spec, in_store=True, commit_interval=job.commit_interval)
             home = self.brokers(place)[0] if place % 5 else ""
-            self._world.add_stored_log(name, spec, READING)
+            self._world.add_stored_log(name, spec, type)
         else:  # a log below a replay is added late, when a broker may be gone for good
             homes = self._homes.get(name) or self.brokers(place)[0], *self._users.brokers
             home = self._homes[name] = next(filter(self._world.make_home, homes))
@@ -191,7 +196,8 @@ class Chain:
         if link.slow:
             self._world.slow.add(link.kind)
         if (name := self.name_at(depth + 1)) != link.kind:
-            adapter, (at,) = code.plain(Adapter, packed.output), self.brokers(link.place)
+            cls = json_filters.Adapter if self.job.json else Adapter
+            adapter, (at,) = code.plain(cls, packed.output), self.brokers(link.place)
             yield from self.add(Derive(link.kind, name, adapter, at, "", lease))
 
     def add(self, body: Derive, owner: str = OWNER) -> Script[None]:
@@ -296,7 +302,7 @@ class Chain:
         upgrades |= kind in self._half_upgraded  # its error says to repeat the call
         version = self.asked[kind] = min(self.asked[kind] + 1, UNWANTED - 1)
         pack = code.upgrade if upgrades else code.reconfiguration
-        names, input = [f"{kind}.{PARTIAL}"] * link.partial + [kind], READING
+        names, input = [f"{kind}.{PARTIAL}"] * link.partial + [kind], self.type
         for name in names if upgrades else names[:1]:
             if succeeded(answer := (yield from programs.attempt(DescribeFilter(name)))):
                 info = answer.result
@@ -364,7 +370,7 @@ class Chain:
         if not letter.type:
             return [NO_EVENT + letter.error.partition(":")[0]]
         type = _type_of(page.types[letter.type])
-        (row,) = load(type, "", [letter.event]).columns.to_pylist()
+        (row,) = records_of(load(type, "", [letter.event]))
         if "trace" in row:
             self.failed.append(row)
             self._world.counts["projected letters"] += len(row.get("ones", ())) < 2

@@ -11,6 +11,8 @@ from typing import Any
 from activebroker.core.errors import Cause
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
+from activebroker.events.columns.generated import ABSENT
+from activebroker.events.paths import value_at
 from activebroker.simulation.checks.allowance import Excuse
 from activebroker.simulation.checks.delivery import compare
 from activebroker.simulation.checks.gaps import is_told, reported
@@ -28,7 +30,7 @@ from activebroker.simulation.jobs.filters import (
 from activebroker.simulation.jobs.functions import ROWS
 from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of
 from activebroker.simulation.jobs.publishers import Origin, Publishers
-from activebroker.simulation.jobs.readers import ALWAYS, Reader
+from activebroker.simulation.jobs.readers import ALWAYS, OPTIONAL, Reader
 from activebroker.simulation.jobs.table import DELETABLE
 from activebroker.simulation.model.job import (
     ALIGNED,
@@ -42,6 +44,7 @@ from activebroker.simulation.model.job import (
     STATELESS,
     Link,
 )
+from activebroker.simulation.model.rows import is_json, records_of, values_of
 from activebroker.simulation.world.world import World
 
 Marks = dict[str, dict[str, tuple[int, int]]]  # by kind and trace: a version and a count
@@ -75,7 +78,7 @@ class Checker:
                 letters |= expect(link, rows, (), chain.job.jumps).late
             if link.reads == "keys":
                 batches = world.forwarded.get(link.kind, ())
-                self._listed = {each.trace for batch in batches for each in batch.contents()}
+                self._listed = {trace for batch in batches for trace in values_of(batch, "trace")}
                 letters |= {r.trace for r in rows if r.group in DELETABLE} - self._listed
             replayed = {trace for trace, was in world.replayed.get(link.kind, {}).items() if was}
             self._expected.append(expect(link, rows, letters, chain.job.jumps, replayed))
@@ -172,7 +175,7 @@ class Checker:
             for batch, positions in reader.consumer.intake.positioned:
                 self._world.counts["positions checked"] += len(batch)
                 due = [stored.get(int(each)) for each in positions]
-                if (got := batch.columns["trace"].to_pylist()) != due:
+                if (got := values_of(batch, "trace")) != due:
                     yield f"position: {got} were read where the store has {due}"
 
     def _contents(self, reader: Reader, number: int, batch: Batch) -> list[Any]:
@@ -181,9 +184,13 @@ class Checker:
         if not batch.type.has(fields):
             self._world.violated("fields", f"{reader.name} gets {batch.projection} for {fields}")
             return []
-        if "trace" not in batch.type.field_names:
+        if "trace" not in batch.type.field_names and not is_json(batch):
             return list(batch.contents())
-        rows = batch.columns.to_pylist()
+        rows = records_of(batch)
+        if is_json(batch):  # its type does not tell what its rows have
+            names = map(".".join, fields) if fields else ("n", "trace", *OPTIONAL)
+            if lost := [name for name in names if any(value_at(r, name) is ABSENT for r in rows)]:
+                self._world.violated("fields", f"{reader.name} gets events without {lost}")
         self._world.counts["projected events checked"] += len(rows) * (fields is not None)
         return [self._completed(reader.name, row) for row in rows]
 

@@ -7,7 +7,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from activebroker.batches.map_batches import MapBatches
-from activebroker.events import EventType
+from activebroker.events import JSON, EventType
+from activebroker.events.columns.json_text import Json
 from activebroker.events.match import match_type
 from activebroker.filters import Envelope, FilterSpec, analyse, pack
 from activebroker.filters.call_options import Async
@@ -23,7 +24,7 @@ from activebroker.filters.tables.table import Table
 from activebroker.filters.transforms.map import FlatMap, Map
 from activebroker.patterns import Pattern
 from activebroker.protocol.requests import Reconfigure
-from activebroker.simulation.jobs import filters, functions
+from activebroker.simulation.jobs import filters, functions, json_filters
 from activebroker.simulation.jobs.filters import GAP, LATENESS, READING, SIZE, UNWANTED, first_gate
 from activebroker.simulation.model.filters import KEY, payload_of
 from activebroker.simulation.model.job import FUNCTIONS, HISTORY, OPERATORS, STATELESS, TABLE, Kind
@@ -78,6 +79,11 @@ class Code(NamedTuple):
     reads: str
     projects: bool
     as_set: bool = False  # its rules are packed with a lowered threshold
+    json: bool = False
+
+    @property
+    def type(self) -> EventType:
+        return JSON if self.json else READING
 
 
 class Packed(NamedTuple):
@@ -90,12 +96,12 @@ class Packed(NamedTuple):
 @lru_cache(CACHED)
 def packed(code: Code) -> Packed:
     """The first version."""
-    filter, input, first_half = _filter(code, 0), READING, None
+    filter, input, first_half = _filter(code, 0), code.type, None
     if code.kind == "rules":
-        return Packed(pack_each(filter, READING, key=KEY, named=True)[0], match_type(READING))
+        return Packed(pack_each(filter, code.type, key=KEY, named=True)[0], match_type(code.type))
     if code.partial:
-        above, filter = filter.halves(READING)
-        first_half, input, *_ = _pack(FilterSpec.of(above), READING)
+        above, filter = filter.halves(code.type)
+        first_half, input, *_ = _pack(FilterSpec.of(above), code.type)
     spec = FilterSpec.of(filter).partitioned() if code.partitioned else FilterSpec.of(filter)
     spec = spec.with_fields(_fields(code, 0))
     return _pack(spec, input, code.parents)._replace(first_half=first_half)
@@ -116,9 +122,9 @@ def keeper(table: str) -> Envelope:
     return pack_keeper(READING, TABLES[table], "marks", key=KEY)
 
 
-@lru_cache(1)
-def sequencer() -> Envelope:
-    return pack_sequencer(READING, key=KEY)
+@lru_cache(CACHED)
+def sequencer(input: EventType) -> Envelope:
+    return pack_sequencer(input, key=KEY)
 
 
 @lru_cache(CACHED)
@@ -127,7 +133,7 @@ def upgrade(
 ) -> Reconfigure:
     """The request for the link's channel, or for the half that has this input."""
     filter = _filter(code, version)
-    filter = filter.halves(READING)[input is not READING] if code.partial else filter
+    filter = filter.halves(code.type)[input is not code.type] if code.partial else filter
     parents = [(each, input) for each in code.parents or ("",)]
     new = pack_successor(running, filter, None, parents, key=KEY, fields=_fields(code, version))
     return Reconfigure("", new.envelope, "", 0.0, True, *branch_steps(branches, new.branches, KEY))
@@ -161,6 +167,7 @@ def _spare(code: Code, version: int) -> str:
 
 def _fields(code: Code, version: int) -> tuple[str, ...] | None:
     only_selects = code.kind in ("select", "unsaved") and not (code.reads or code.awaits)
+    only_selects &= not (code.json and code.kind == "unsaved")
     others = () if only_selects else ("n", "group", "marks", "blob")
     return ("trace", "gate", f"ones.{_spare(code, version)}", *others) if code.projects else None
 
@@ -181,15 +188,22 @@ def _filter(code: Code, version: int) -> Any:
 def _function(code: Code, version: int, table: Any) -> Any:
     how = code.failure, table, code.reads == "keys", code.awaits, code.varies
     function = functions.function_of(code.kind, version, *how)
+    output: Any = Json if code.json else filters.Reading
+    is_plain = code.failure in (None, ValueError) and not (code.awaits or code.projects)
+    if code.json and code.kind == "map" and is_plain:
+        fails = code.failure is not None and not version
+        function = json_filters.exact_map(version, fails, table, code.reads == "keys")
+    elif code.json:
+        function = json_filters.for_records(function, code.kind, code.awaits)
     if code.kind != "model":
         cls = Map if code.kind == "map" else FlatMap
-        return cls(function, output=filters.Reading, stateless=code.partitioned or not code.failure)
+        return cls(function, output=output, stateless=code.partitioned or not code.failure)
     return MapBatches(
         function,
         batch_size=functions.BATCH_SIZE,
         max_wait=code.max_wait,
         where=_wanted(code.kind, version),
-        output=filters.Reading,
+        output=output,
         deterministic=not code.varies,
     )
 
@@ -219,7 +233,8 @@ def _class(code: Code, version: int, table: Any) -> Any:
         own["remembers"] = code.kind not in STATELESS
 
     def of(base: type) -> tuple[type, int]:
-        return type(base.__name__, (*mixins, base), own | {"__module__": "types"}), version
+        bases = json_filters.bases_for((*mixins, base)) if code.json else (*mixins, base)
+        return type(base.__name__, bases, own | {"__module__": "types"}), version
 
     filter = of(CLASSES.get(code.kind, filters.OddInStep if is_odd else filters.EvenInStep))
     if code.kind != "rules":
@@ -234,13 +249,15 @@ def _class(code: Code, version: int, table: Any) -> Any:
 
 
 def _operator(code: Code, version: int) -> Any:
-    key = functions.group_of if code.by_function else "group"
+    group_of: Any = json_filters.group_of if code.json else functions.group_of
+    key = group_of if code.by_function else "group"
     options = {"key": key, "time": "n", "lateness": LATENESS, **vars(code.watermark)}
     if code.kind == "interval_join":
         return IntervalJoin(between=(-GAP, GAP), max_events=10_000 + version, **options)
     if code.kind == "pattern":
         pattern = Pattern(max_partial=1000 + version, **options)
-        return pattern.begin("first", filters.is_any).followed_by("second", filters.is_any)
+        is_any: Any = json_filters.is_any if code.json else filters.is_any
+        return pattern.begin("first", is_any).followed_by("second", is_any)
     for name, field in (("traces", "trace"), ("marks", "marks")):
         fold = Fold(list, filters.appended, field=field, merge=operator.add, type=list[str])
         options[name] = fold if code.partial else Collect(field)

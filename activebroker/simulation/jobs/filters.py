@@ -299,8 +299,15 @@ class Adapter(FIFOFilter):
         self.forward(as_reading(event.content))
 
 
+def from_record(record: dict[str, Any]) -> Reading:
+    n, group, gate = int(record["n"]), int(record["group"]), int(record["gate"])
+    return Reading(n, group, record["trace"], gate, record["marks"], record["blob"].encode(), ONES)
+
+
 def as_reading(content: Any) -> Reading:
     """The content of an event of any link."""
+    if isinstance(content, dict):
+        return from_record(content)
     if hasattr(content, "trace"):
         return Reading(
             content.n, content.group, content.trace, content.gate, content.marks, b"", ONES
@@ -310,9 +317,10 @@ def as_reading(content: Any) -> Reading:
     if hasattr(content, "traces"):
         traces = f"[{','.join(sorted(content.traces))}={content.count}]"
         group = content.key if hasattr(content, "key") else content.group
-        return Reading(content.end, group, traces, 0, "".join(content.marks), b"", ONES)
+        return Reading(int(content.end), int(group), traces, 0, "".join(content.marks), b"", ONES)
     is_match = hasattr(content, "first")
-    one, other = (content.first, content.second) if is_match else (content.left, content.right)
+    pair = (content.first, content.second) if is_match else (content.left, content.right)
+    one, other = map(as_reading, pair)
     traces = f"({one.trace},{other.trace})"
     return Reading(max(one.n, other.n), one.group, traces, 0, one.marks + other.marks, b"", ONES)
 

@@ -100,6 +100,7 @@ def draw_job(
         kills=rng.choice((1, 2, 4)) if options.supervised else 0,
         sink=F.SINK in features,
         in_programs=rng.random() < 0.15,
+        json=F.JSON in features,
     )
     if F.TABLE in features:
         feeds: list[Any] = [each.value for each in (F.LOG, F.SOURCE) if each in features]
@@ -191,6 +192,8 @@ class _Chain:
         rng, pick, has, links = self._rng, self._rng.choice, self._has, self._links
         for feature in filter(has, KIND_OF):
             self._add(KIND_OF[feature])
+        if has(F.JSON) and not has(F.MAP) and rng.random() < 0.6:  # it hands columns over
+            self._add("map")
         if has(F.WINDOW):
             self._add(pick(("window", "window", "session")), partial=has(F.PARTIAL))
         if has(F.INTERVAL_JOIN):

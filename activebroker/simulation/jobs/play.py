@@ -93,7 +93,7 @@ class Play:
         self._publishers = Publishers(programs, chain, scenario.seed)
         self._readers = Readers(programs, chain)
         self._table = TableOwner(programs, chain, scenario.seed)
-        self._groups = Groups(users)
+        self._groups = Groups(users, has_keys=not job.json)
         self._losses = Losses(self._world, chain, allowance, self._publishers)
         self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
         self._given_up: dict[str, str] = {}
@@ -375,6 +375,7 @@ class Play:
             F.WHERE: any(
                 e.narrow.by == "where" and e.batches() for e in self._readers.all if e.narrow
             ),
+            F.JSON: job.json,
             F.SLOW: world.slow,
             F.FIREWALL: world.options.blocked and world.counts["parcels with data from others"],
             F.FULL_SPOOL: world.counts["waits for a full spool"] + world.counts["events dropped"],

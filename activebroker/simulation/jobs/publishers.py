@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import random
 from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from itertools import dropwhile
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from activebroker.core.errors import Closed
-from activebroker.events import Batch, describe, encode
+from activebroker.events import JSON, Batch, describe, encode
 from activebroker.matching.offers import Offer
 from activebroker.protocol.numbered import begin_of
 from activebroker.protocol.requests import (
@@ -22,11 +23,12 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import CAUSAL, DIRECT, ConnectorSpec, Ordering
+from activebroker.records import Block, JsonMessages
 from activebroker.records.block import BadRecord
 from activebroker.records.tables import Mappings
 from activebroker.simulation.durable.members import GUEST
 from activebroker.simulation.features import Feature
-from activebroker.simulation.jobs import code
+from activebroker.simulation.jobs import code, json_filters
 from activebroker.simulation.jobs.chain import RIGHT_SUPPLIER, Chain
 from activebroker.simulation.jobs.filters import (
     MAX_JUMP,
@@ -129,10 +131,10 @@ class Readings(Topic):
         super().__init__(rng, kind, partitions)
         self.records: dict[tuple[str, int], Reading] = {}
 
-    def content(self, partition: str, n: int) -> Reading:
+    def content(self, partition: str, n: int) -> Any:
         return self.records[partition, n]
 
-    def block(self, partition: str, numbers: Sequence[int]) -> Mappings:
+    def block(self, partition: str, numbers: Sequence[int]) -> Block:
         """A real parser, which leaves out fields, and records that advance no time."""
         bad = BadRecord(0, b"", "planted")
         return Mappings(
@@ -142,6 +144,17 @@ class Readings(Topic):
     def append(self, partition: str, reading: Reading) -> None:
         n = self.lengths[partition] + self.is_bad(self.lengths[partition])
         self.records[partition, n], self.lengths[partition] = reading, n + 1
+
+
+class JsonReadings(Readings):
+    type = JSON
+
+    def content(self, partition: str, n: int) -> Any:
+        return json_filters.published(self.records[partition, n])
+
+    def block(self, partition: str, numbers: Sequence[int]) -> Block:
+        texts = ("{" if self.is_bad(n) else json.dumps(self.content(partition, n)) for n in numbers)
+        return JsonMessages([text.encode() for text in texts])
 
 
 class Publishers:
@@ -160,7 +173,9 @@ class Publishers:
         self.roots = [LEFT, *[RIGHT] * job.has(*JOINS)]
         self.origins: dict[str, Origin] = {}
         self.flushes: list[tuple[Publisher, Host, Answered]] = []
-        self.topic = Readings(self._world.random, options.source, options.partitions)
+        self.topic = (JsonReadings if job.json else Readings)(
+            self._world.random, options.source, options.partitions
+        )
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
         self._silent: Publisher | None = None  # it has no last events
@@ -174,9 +189,9 @@ class Publishers:
 
     def open_roots(self, name: str = OWNER) -> Script[None]:
         for root in self.roots:
-            body = OpenChannel(root, describe(READING))
+            body = OpenChannel(root, describe(self._chain.type))
             if is_causal := (self._options.causal and root == LEFT):
-                body = OpenChannel(root, body.type, None, CAUSAL, code.sequencer())
+                body = OpenChannel(root, body.type, None, CAUSAL, code.sequencer(self._chain.type))
             yield from self._programs.insist(body, name)
             self._chain.record(root)
             self._chain.channels[root].relayed |= is_causal or self._options.routing != DIRECT
@@ -201,7 +216,7 @@ class Publishers:
         if own.name != OFFERER or not self._job.links:
             return ""
         gate = first_gate(self._job.links[0].kind)
-        return Offer(f"gate IN ({gate + 1}, {gate + UNWANTED})", READING).json
+        return Offer(f"gate IN ({gate + 1}, {gate + UNWANTED})", self._chain.type).json
 
     def _offered(self, events: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
         """The first link wants them from its version 1 on."""
@@ -230,7 +245,9 @@ class Publishers:
     def _open_lane(self, own: Publisher) -> Script[None]:
         def open(lanes: Lanes) -> Lane:
             order: Ordering | None = CAUSAL if self._options.causal and own.root == LEFT else None
-            return lanes.open(own.root, own.name, READING, order=order, offer=self._offer(own))
+            return lanes.open(
+                own.root, own.name, self._chain.type, order=order, offer=self._offer(own)
+            )
 
         def killed(count: int) -> None:
             del own.rows[count:]
@@ -268,7 +285,9 @@ class Publishers:
         if self._options.partitions:
             at = None if self._job.in_programs else self._chain.brokers(self._options.source)[0]
             spec = connector(SOURCE, portable=at is not None)
-            yield from self._programs.insist(AddSource(LEFT, spec, describe(READING), "", at))
+            yield from self._programs.insist(
+                AddSource(LEFT, spec, describe(self._chain.type), "", at)
+            )
 
     def finish_source(self) -> Script[None]:
         self.topic.ends = True
@@ -362,18 +381,20 @@ class Publishers:
             own.rows.append(Row(n, group, trace, own.name, gate, stream))
             self.origins[trace] = Origin(own, index, world.env.now, *versions, is_last, *rows)
             readings.append(Reading(n, group, trace, gate, "", bytes(self._options.blob), ONES))
+        type = self._chain.type
+        contents: list[Any] = [json_filters.published(r) if type is JSON else r for r in readings]
         world.counts["events published"] += len(events)
         world.note("step", own.host or OWNER, f"{own.name} publishes {first}, {len(events)} events")
         if (supplier := own.supplier) and supplier.supply:
-            supplier.supply.waiting.append(encode(READING, readings, own.name, first, 0))
+            supplier.supply.waiting.append(encode(type, contents, own.name, first, 0))
             supplier.host.pump(supplier.outlet)
             if self._random.random() < 0.3 and is_ready(supplier.host) and not supplier.waits:
                 self._programs.start(self._flush(own, supplier))
         elif own.spooled:
-            own.spooled.waiting.append(encode(READING, readings, own.name, first, 0))
+            own.spooled.waiting.append(encode(type, contents, own.name, first, 0))
             world.spools[own.host].wake()
         elif own.name == BATCHES:
-            self._batches.append(encode(READING, readings, BATCHES, begin_of(self._number)[1], 0))
+            self._batches.append(encode(type, contents, BATCHES, begin_of(self._number)[1], 0))
             self._number += 1
             if len(self._batches) == 1:
                 self._programs.start(self._publish_once(own))

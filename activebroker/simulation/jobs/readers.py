@@ -20,10 +20,9 @@ from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import Derive, Move, Subscribe, SwitchChannel, Unsubscribe
 from activebroker.protocol.specs import Since
 from activebroker.simulation.features import Feature
-from activebroker.simulation.jobs import code
+from activebroker.simulation.jobs import code, json_filters
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.filters import (
-    READING,
     WRONG_TIME,
     Mirror,
     OfGroup,
@@ -50,6 +49,7 @@ from activebroker.simulation.model.job import (
     SOURCE,
     Narrow,
 )
+from activebroker.simulation.model.rows import values_of
 from activebroker.simulation.model.scenario import SINK_NAMES, SOURCE_NAMES, Step
 from activebroker.simulation.model.systems import Store
 from activebroker.simulation.world.user_records import Consumer
@@ -88,9 +88,8 @@ class Reader:
     def has_last(self) -> bool:
         """Whether it has something of the events that were published after all faults."""
         for batch in self.batches()[self._before_last :]:
-            time = next((each for each in ("n", "end") if each in batch.type.field_names), None)
-            readings = () if time else map(as_reading, batch.contents())
-            times = batch.columns[time].to_pylist() if time else [each.n for each in readings]
+            times = values_of(batch, "n") or values_of(batch, "end")
+            times = times or [as_reading(content).n for content in batch.contents()]
             if any(LAST_TIME <= each < WRONG_TIME for each in times):
                 return True
             self._before_last += 1
@@ -135,10 +134,11 @@ class Readers:
             self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
         for number, narrow in enumerate(self._job.crowd):
             depth, name = narrow.depth % (chain.depth + 1), ""
-            depth -= chain.type_at(depth) is not READING
+            depth -= chain.type_at(depth) is not chain.type
             if narrow.by != "where":
                 name = f"narrow{number}"
-                envelope = code.plain((OfGroup, narrow.group, narrow.raises), READING)
+                cls = json_filters.OfGroup if self._job.json else OfGroup
+                envelope = code.plain((cls, narrow.group, narrow.raises), chain.type)
                 at = SUPPLIER if narrow.by == "supplier" else chain.brokers(narrow.place)[0]
                 yield from chain.add(Derive(chain.name_at(depth), name, envelope, at, ""))
                 chain.narrow[name] = narrow
@@ -153,8 +153,9 @@ class Readers:
         depth, at = world.random.randint(0, chain.depth), chain.brokers(1)[0]
         for host in hosts:
             yield from self._subscribe(host, chain.depth)
-            if chain.type_at(depth) is READING and world.random.random() < 0.6:
-                name, envelope = f"twin.{host}", code.plain(Twin, READING)
+            if chain.type_at(depth) is chain.type and world.random.random() < 0.6:
+                cls = json_filters.Twin if self._job.json else Twin
+                name, envelope = f"twin.{host}", code.plain(cls, chain.type)
                 yield from chain.add(Derive(chain.name_at(depth), name, envelope, at, ""))
                 yield from self._subscribe(host, depth, name=name)
 
@@ -208,7 +209,7 @@ class Readers:
         pace, interest = (narrow or world.options).pace or None, EVERYTHING
         if narrow and narrow.by == "where":
             interest = Interest(Predicate.parse(f"group IN (0, {narrow.group})").to_json())
-        if self._job.fields and self._chain.type_at(depth) is READING:
+        if self._job.fields and self._chain.type_at(depth) is self._chain.type:
             interest = replace(interest, fields=self._draw_fields(depth))
         while True:
             host, inlet = (

@@ -140,6 +140,7 @@ class Job:
     in_store: bool = False  # its logs are in an object store, with these settings
     segment_bytes: int = 1 << 20
     commit_interval: float = 0.0
+    json: bool = False  # its readings travel as `Json`, except the rows of its tables
 
     @property
     def tables(self) -> list[str]:

@@ -19,6 +19,7 @@ from activebroker.node.inputs import Input
 from activebroker.protocol.specs import LogSpec
 from activebroker.simulation.model.logs import MemoryLog, Record
 from activebroker.simulation.model.objects import MemoryStore, T
+from activebroker.simulation.model.rows import values_of
 from activebroker.simulation.world.timeline import Course
 from activebroker.stage_log import StoreLog
 
@@ -82,7 +83,7 @@ class StoredLog:
 
     def column(self, name: str) -> list[object]:
         batches = (each.batch for each in self.ledger.records if each.batch is not None)
-        return [value for batch in batches for value in batch.columns[name].to_pylist()]
+        return [value for batch in batches for value in values_of(batch, name)]
 
     def _records(self, start: int) -> Iterator[Record]:
         with closing(Reader(StoredSegments(self.sound), self._type, start)) as reader:

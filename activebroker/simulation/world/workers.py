@@ -35,6 +35,7 @@ from activebroker.protocol.stage_spec import StageSpec
 from activebroker.simulation.model import edge_faults
 from activebroker.simulation.model.filters import KEY, KILLS, payload_of
 from activebroker.simulation.model.logs import MemoryLog
+from activebroker.simulation.model.rows import values_of
 from activebroker.simulation.model.systems import Hangs, StoreTarget
 from activebroker.simulation.world.call_loop import VirtualLoop
 from activebroker.simulation.world.seats import DyingSeat
@@ -192,8 +193,8 @@ class Workers:
     def _note_replays(self, channel: str, work: fx.RunStage) -> None:
         is_replay = any(suffix_of(stream) for stream, _ in work.spans)
         for item in work.items:
-            if not isinstance(item, str) and "trace" in item.columns.column_names:
-                traces = item.columns["trace"].to_pylist()
+            if not isinstance(item, str):
+                traces = values_of(item, "trace")
                 self._world.replayed[channel].update(dict.fromkeys(traces, is_replay))
 
     def _kills(self, failure: Failure) -> bool:

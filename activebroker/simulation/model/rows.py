@@ -1,0 +1,25 @@
+"""The fields of events as checkers read them, from a typed batch or one of `Json`."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from activebroker.events import Batch
+
+
+def records_of(batch: Batch) -> list[dict[str, Any]]:
+    """JSON is read from its text, without the product's parsers."""
+    rows = batch.columns.to_pylist()
+    return [json.loads(row["$json"]) if "$json" in row else row for row in rows]
+
+
+def is_json(batch: Batch) -> bool:
+    return "$json" in batch.columns.column_names
+
+
+def values_of(batch: Batch, name: str) -> list[Any]:
+    """The values of a field, or none if the events lack it."""
+    if name in batch.columns.column_names:
+        return list(batch.columns[name].to_pylist())
+    return [row[name] for row in records_of(batch) if name in row] if is_json(batch) else []
