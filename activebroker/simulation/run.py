@@ -13,6 +13,8 @@ from functools import partial
 from activebroker.directory.engine import bursts
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
 from activebroker.events import batch
+from activebroker.filters import key_selector
+from activebroker.filters.runners import map_runs
 from activebroker.filters.runners.transformer import Transformer
 from activebroker.filters.shipping import each as each_rule
 from activebroker.io.driver import partition
@@ -21,7 +23,7 @@ from activebroker.node.dataplane import folds, stream_receiver, stream_sender
 from activebroker.node.dataplane.block_cache import SWEEP
 from activebroker.node.dataplane.flow import subscribers
 from activebroker.node.dataplane.state_transfer import AHEAD
-from activebroker.records import decoding
+from activebroker.records import decoding, json_blocks
 from activebroker.simulation.actors import dead_letters, event_time
 from activebroker.simulation.actors.committed_output import STEPS, Committed
 from activebroker.simulation.actors.consumer_groups import Groups
@@ -55,6 +57,8 @@ from activebroker.simulation.model.scenario import (
 )
 from activebroker.simulation.world.users import Users
 from activebroker.simulation.world.world import Over, Stuck, World
+from activebroker.windows import keys
+from predicate_extract.backends import values
 
 DEEPEST = 5  # channels of which each is derived from the one before
 QUIESCENCE_TIMEOUT = (
@@ -119,7 +123,15 @@ def run(scenario: Scenario, record: bool = True) -> Outcome:
 
 
 # The numbers of rows from which JSON takes the column paths.
-JSON_THRESHOLDS: list[tuple[object, str]] = [(batch, "LEAST_JSON_ROWS")]
+JSON_THRESHOLDS: list[tuple[object, str]] = [
+    (batch, "LEAST_JSON_ROWS"),
+    (json_blocks, "LEAST_JSON_ROWS"),
+    (json_blocks, "LEAST_SEARCHED"),
+    (map_runs, "LEAST_ROWS"),
+    (key_selector, "MANY"),
+    (keys, "FEW"),
+    (values, "MANY"),
+]
 
 
 @contextmanager

@@ -119,6 +119,13 @@ class RunResult:
         if seqs := [*seqs, *self.gaps.get(key := (str(cause), supplier), ())]:
             self.gaps[key] = max(0, min(seqs)), max(0, *seqs)
 
+    def sort_failures(self, first: int) -> None:
+        """Put the failures of one batch into the order of their events, since an unfit result is
+        found only after the whole batch has run. The cause of a stop keeps its place."""
+        own = self.failures[first:]
+        if not self.stopped and all(f.seq >= 0 and f.supplier == own[0].supplier for f in own):
+            self.failures[first:] = sorted(own, key=lambda failure: failure.seq)
+
     def extend(self, later: RunResult) -> None:
         """Add the result of the next run."""
         self.output += later.output

@@ -134,7 +134,10 @@ class FilterRunner:
             if isinstance(item, str):
                 self._end(item, result)
             else:
+                before = len(result.failures)
                 self._run_held(item, result)
+                if len(result.failures) > before + 1:
+                    result.sort_failures(before)
                 watch.rest()
         return result
 

@@ -22,6 +22,7 @@ from activebroker.filters.shipping.system_envelopes import pack_keeper, pack_seq
 from activebroker.filters.tables.reference import TableSpec
 from activebroker.filters.tables.table import Table
 from activebroker.filters.transforms.map import FlatMap, Map
+from activebroker.matching.items import with_items
 from activebroker.patterns import Pattern
 from activebroker.protocol.requests import Reconfigure
 from activebroker.simulation.jobs import filters, functions, json_filters
@@ -244,7 +245,8 @@ def _class(code: Code, version: int, table: Any) -> Any:
     own["version"] = version
     # These match nothing. Most of them outlast an upgrade, which so is sent as a difference.
     groups = range(100 + version, 108 + version)
-    idle = {str(n): Detection(Predicate.parse(f'"group" = {n}').to_json(), {}) for n in groups}
+    tests = {str(n): with_items(Predicate.parse(f'"group" = {n}'), code.type) for n in groups}
+    idle = {name: Detection(test.to_json(), {}) for name, test in tests.items()}
     return {"all": filter, "odd": of(filters.EverySecondOfSet)[0], **idle}
 
 

@@ -16,6 +16,7 @@ from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.events import Batch
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.matching import EVERYTHING, Interest
+from activebroker.matching.items import with_items
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import Derive, Move, Subscribe, SwitchChannel, Unsubscribe
 from activebroker.protocol.specs import Since
@@ -208,7 +209,8 @@ class Readers:
         name, world = name or self._chain.name_at(depth), self._world
         pace, interest = (narrow or world.options).pace or None, EVERYTHING
         if narrow and narrow.by == "where":
-            interest = Interest(Predicate.parse(f"group IN (0, {narrow.group})").to_json())
+            where = Predicate.parse(f"group IN (0, {narrow.group})")
+            interest = Interest(with_items(where, self._chain.type).to_json())
         if self._job.fields and self._chain.type_at(depth) is self._chain.type:
             interest = replace(interest, fields=self._draw_fields(depth))
         while True:

@@ -136,7 +136,7 @@ def _key(step: Keyed | Window, content) -> tuple[Any, ...]:
     is_keyed = isinstance(step, Keyed)
     parts = [_field(content, path, ... if is_keyed else None) for path in step.key]
     if ... in parts:
-        raise KeyError(step.key)
+        raise (EventRefused if "." in "".join(step.key) else KeyError)("no key")
     if any(isinstance(part, list | dict) for part in parts):
         raise (InvalidFilter if is_keyed else TypeError)("unhashable")
     return tuple(math.nan if p != p else p + 0.0 if isinstance(p, float) else p for p in parts)

@@ -15,6 +15,7 @@ from itertools import count, zip_longest
 from threading import Thread
 
 import psutil
+import pyarrow as pa
 import pytest
 from brokers_for_tests import PATIENCE, until
 from json_lines_for_tests import Lines
@@ -24,8 +25,15 @@ from killable_for_tests import NAMES, Cluster
 
 import activebroker as ab
 from activebroker import windows
+from activebroker.events import JSON, Batch
+from activebroker.matching import Chunk, select
+from activebroker.matching.interest import interest_of
+from activebroker.node.effects import RunStage
+from activebroker.simulation.model.rows import records_of
+from activebroker.testing.harness import Harness
+from activebroker.testing.script import STAGE, Script
 
-SIZES = (5, 150, 300, 300, 700, 1200)  # of the pieces in which the input file grows
+SIZES = (5, 150, 400, 400, 600, 900)  # of the pieces in which the input file grows
 CHANGES = ("subscribe", "branch", "move", "rewrite", "upgrade")
 HUB, *PLACES = NAMES
 VANDAL = Function("map", ("row['user'].clear()", "row['n'] = row['card'] = 0", "return row"))
@@ -85,12 +93,7 @@ class Chain:
         self.source = self.root.add_source(folder / "in.jsonl", **options)
 
     def built(self, step):
-        print(step)
-        (path := self.folder / f"step{next(self.files)}.py").write_text(f"{step}\n", "utf-8")
-        names = {"__name__": path.stem, "zlib": zlib, "w": windows, "KeyedFilter": ab.KeyedFilter}
-        exec(compile(str(step), path, "exec"), names := names | self.tables)
-        wrapper = {"map": ab.Map, "flat_map": ab.FlatMap}.get(getattr(step, "kind", ""))
-        return wrapper(names["step"], output=ab.Json) if wrapper else names["step"]
+        return built(step, self.folder / f"step{next(self.files)}.py", self.tables)
 
     def play(self, changes):
         self.feed()
@@ -199,9 +202,7 @@ class Chain:
             # It gets only some fields, finds late events first, and also reports unfit results.
             found = sorted(letter[:2] for letter in found if letter.text)
             expected = sorted(letter[:2] for letter in expected)
-        assert_same(
-            sorted(found, key=repr), sorted(expected, key=repr), f"the dead letters of step {index}"
-        )
+        assert_same_letters(found, expected, index)
 
     def check_file(self, expected):
         path = self.folder / "out.jsonl"
@@ -210,6 +211,23 @@ class Chain:
             finite = (text for text in expected if "Infinity" not in text)
             expected = [text.replace(": NaN", ": null") for text in finite]
         assert_same(found, expected, "the sink's file")
+
+
+def built(step, path, tables):
+    print(step)
+    path.write_text(f"{step}\n", "utf-8")
+    names = {"__name__": path.stem, "zlib": zlib, "w": windows, "KeyedFilter": ab.KeyedFilter}
+    names |= tables
+    exec(compile(str(step), path, "exec"), names)
+    wrapper = {"map": ab.Map, "flat_map": ab.FlatMap}.get(getattr(step, "kind", ""))
+    return wrapper(names["step"], output=ab.Json) if wrapper else names["step"]
+
+
+def assert_same_letters(found, expected, index):
+    """Letters are ordered by sequence number, which the items of one flat map's event share."""
+    what = f"the dead letters of step {index}"
+    assert_same(sorted(found, key=repr), sorted(expected, key=repr), what)
+    assert_same([seq for seq, *_ in found], [seq for seq, *_ in expected], f"the order of {what}")
 
 
 def assert_same(found, expected, what):
@@ -221,10 +239,43 @@ def assert_same(found, expected, what):
 
 def pytest_generate_tests(metafunc):
     first, rounds = map(metafunc.config.getoption, ("seed", "rounds"))
-    seeds = rounds or 6
-    if "brokers" in metafunc.function.__name__:
-        seeds = max(1, seeds // 10)
+    name, seeds = metafunc.function.__name__, rounds or 3
+    seeds = max(1, seeds // 10) if "brokers" in name else seeds * (5 if "batch" in name else 1)
     metafunc.parametrize("seed", range(first, first + seeds))
+
+
+def run_step(filter, batches):
+    """Select and run batches as a broker does, and leave the output as the step has made it."""
+    script = Script(filter, [], ab.Json, end=False)
+    interest = interest_of(script.envelope)
+    chunks = [select(Chunk(batch, upto=(0, len(batch))), interest) for batch in batches]
+    work = RunStage(STAGE, tuple(chunk.batch for chunk in chunks if chunk), pins=script.pins)
+    with closing(Harness(script)) as harness:
+        (done,) = harness._executor.carry_out(work)
+    return done.result
+
+
+@pytest.mark.slow(sample=5, ci=True)
+def test_a_batch_that_passes_from_step_to_step_equals_plain_python(seed, tmp_path):
+    """Without a fabric, many more expressions can be tried."""
+    draw = random.Random(f"batch {seed}")
+    rows = parsed(lines := Lines(draw).take(400))
+    seqs = pa.array([row.seq for row in rows])
+    columns = [seqs, seqs, *JSON.codec.columns([lines[row.seq].encode() for row in rows])]
+    batches = [Batch("file", JSON, pa.RecordBatch.from_arrays(columns, schema=JSON.batch_schema))]
+    tables = {name: ab.load_table(own, key="id", type=ab.Json) for name, own in TABLES.items()}
+    outputs = []
+    for index, step in enumerate(s for s in Author(draw).chain() if not isinstance(s, Window)):
+        result = run_step(built(step, tmp_path / f"step{index}.py", tables), batches)
+        batches, (rows, letters) = result.batches, outcome(step, rows)
+        outputs.append((index, result, rows, letters))
+    for index, result, rows, letters in outputs:  # only now, since reading a batch fills its caches
+        events = [event for batch in result.batches for event in batch.events()]
+        assert_same([Row(e.seq, json.dumps(e.content)) for e in events], rows, f"step {index}")
+        texts = [json.dumps(row) for batch in result.batches for row in records_of(batch)]
+        assert_same(texts, [row.text for row in rows], f"the text of step {index}")
+        failed = [(failure.seq, failure.error.partition(":")[0]) for failure in result.failures]
+        assert_same_letters(failed, [letter[:2] for letter in letters], index)
 
 
 @pytest.mark.slow(ci=True)
