@@ -25,6 +25,7 @@ from predicate_extract import Predicate
 
 KEYS = (), ("group",), ("n",), ("group", "n")
 WHERE = Interest(Predicate.parse('"group" > 1').to_json())
+JSON_WHERE = Interest(Predicate.parse("content['group'] > 1").to_json())
 SETTLED = 12.0  # seconds in which partitions have stopped waiting for members that are gone
 # Bits of a joining step's `choice`.
 MANUAL, COMMITS, SLOW, BATCHES = 1, 2, 4, 8
@@ -46,8 +47,8 @@ class Groups:
 
     STEPS = ("join group", "leave group", "commit", "reset group")
 
-    def __init__(self, users: Users, has_keys: bool = True) -> None:
-        self._has_keys = has_keys
+    def __init__(self, users: Users, of_json: bool = False) -> None:
+        self._of_json = of_json  # such a log has no keyed groups
         self._users, self._world = users, users.world
         self._groups: dict[tuple[str, int], Group] = {}
         self._members: dict[GroupMember, Member] = {}
@@ -131,7 +132,11 @@ class Groups:
 
     def _group(self, log: Channel, number: int) -> Group:
         if (log.name, number) not in self._groups:
-            name, key, selects = f"g{number}", KEYS[number % 4] * self._has_keys, number % 3 == 2
+            name, key, selects = (
+                f"g{number}",
+                KEYS[number % 4] * (not self._of_json),
+                number % 3 == 2,
+            )
 
             def wants(row: Row) -> bool:
                 return row.group > 1 or not selects
@@ -145,7 +150,7 @@ class Groups:
                 self._was_lost,
                 self._manual.__contains__,
             )
-            interest = WHERE if selects else EVERYTHING
+            interest = (JSON_WHERE if self._of_json else WHERE) if selects else EVERYTHING
             self._groups[log.name, number] = Group(log, name, key, interest, history)
         return self._groups[log.name, number]
 

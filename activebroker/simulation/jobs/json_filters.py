@@ -44,14 +44,15 @@ def as_record(reading: Reading) -> Record:
 
 
 def published(reading: Reading) -> Record:
-    """Some records are irregular, in ways that change no filter's decision."""
+    """Some records are irregular, in ways that change no filter's decision. Each field still fits
+    one Arrow column, as `map_batches` requires."""
     record, shape = as_record(reading), reading.n // UNIT % 17
     if name := {2: "n", 5: "group", 8: "gate"}.get(shape):
         record[name] = float(record[name])
     elif shape == 11:
-        record["ones"] = {"odd": True, "even": 1.0}
+        record["ones"] = {"odd": 1, "even": 1.0}
     elif shape == 14:
-        record = {"extra": [2**70, None, 'é"'], **dict(reversed(record.items()))}
+        record = {"extra": [None, 'é"'], **dict(reversed(record.items()))}
     return record
 
 

@@ -93,7 +93,7 @@ class Play:
         self._publishers = Publishers(programs, chain, scenario.seed)
         self._readers = Readers(programs, chain)
         self._table = TableOwner(programs, chain, scenario.seed)
-        self._groups = Groups(users, has_keys=not job.json)
+        self._groups = Groups(users, job.json)
         self._losses = Losses(self._world, chain, allowance, self._publishers)
         self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
         self._given_up: dict[str, str] = {}

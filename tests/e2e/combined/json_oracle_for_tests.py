@@ -63,7 +63,8 @@ class Table:
 
 class KeyedFilter:
     def enqueue(self, event) -> None:
-        self.results.append(json.dumps(event.content))
+        """A class may have changed its event, so that is checked as any result is."""
+        self.forward(event.content)
 
     def forward(self, content) -> None:
         self.results.append(content)
@@ -95,7 +96,7 @@ def outcome(step: Step, rows: list[Row]) -> tuple[list[Row], list[Letter]]:
             instance = instances[_key(step, content)]
             instance.results = []
             instance.enqueue(SimpleNamespace(content=content))
-            return [item if isinstance(item, str) else _written(item) for item in instance.results]
+            return [_written(item) for item in instance.results]
         if step.kind == "derive":
             return [text] if code(content) else []
         items = [code(content)] if step.kind == "map" else list(code(content) or ())
