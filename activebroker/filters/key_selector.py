@@ -123,7 +123,7 @@ class Keys:
                 times = list(map(in_utc, times)) if self._zoned else times
                 if not (times and (is_never(last := max(times)) or self._is_unfit(last))):
                     return Read(events, keys, times, [])
-        if self._json_fields and len(events) >= MANY and (found := self._read_json(events)):
+        if self.reads_json(len(events)) and (found := self._read_json(events)):
             return found
         good: list[Event] = []
         keys, times = [], []
@@ -140,21 +140,30 @@ class Keys:
                 times.append(time)
         return Read(good, keys, times if self._timed else [], lost)
 
-    def _read_json(self, events: list[Event]) -> Read | None:
-        """Read the keys and times of JSON objects field by field; None if one is irregular."""
-        contents = [event.content for event in events]
+    def reads_json(self, count: int) -> bool:
+        """Whether `of_json` applies to so many events."""
+        return bool(self._json_fields) and count >= MANY
+
+    def of_json(self, contents: list[Any]) -> list[Any] | None:
+        """The keys of JSON objects, read field by field; None if one is irregular."""
         try:
             columns = [_items(contents, name) for name in self._json_fields]
-            times = list(map(self._get_time, events)) if self._timed else []
-            if not all(PLAIN_KEYS.issuperset(map(type, column)) for column in columns):
-                return None
-            if times:
+        except (LookupError, TypeError, ActiveBrokerError):
+            return None
+        if not all(PLAIN_KEYS.issuperset(map(type, column)) for column in columns):
+            return None
+        return columns[0] if isinstance(self._cls.key, str) else list(zip(*columns, strict=True))
+
+    def _read_json(self, events: list[Event]) -> Read | None:
+        if (keys := self.of_json([event.content for event in events])) is None:
+            return None
+        try:
+            if times := list(map(self._get_time, events)) if self._timed else []:
                 if set(map(type, times)) - {int, float} or math.isnan(sum(times)):
                     return None
                 self._time_of(events[times.index(max(times))])
-        except (LookupError, TypeError, OverflowError, ActiveBrokerError):
+        except (LookupError, OverflowError, ActiveBrokerError):
             return None
-        keys = columns[0] if isinstance(self._cls.key, str) else list(zip(*columns, strict=True))
         return Read(events, keys, times, [])
 
     def reconfigured(self) -> None:

@@ -115,19 +115,18 @@ class Picked:
         parts = [each.lists[2 + each.type.field_names.index(name)] for each in batches]
         return self._pick(list(chain.from_iterable(parts)))
 
-    def json_column(self, path: FieldPath) -> pa.Array | None:
-        """A field of `Json` that has one type in all batches; null where it is None or missing."""
+    def json_field(self, path: FieldPath) -> JsonField | None:
+        """A field of `Json` whose values have one type, or are ints and floats; else None."""
         if not self._has_json(path):
             return None
-        if (key := (path.rest, "column")) not in self._cache:
-            parts = [
-                path.json_field(e) or JsonField.of(path.values(e)) for e in self.events.batches
-            ]
-            is_regular = all(e.irregular is None for e in parts)
-            is_regular &= len({each.values.type for each in parts} - {pa.null()}) == 1
-            self._cache[key] = concat_fields(parts).values if is_regular else None
-        whole = self._cache[key]
-        return whole if whole is None or self.rows is None else whole.take(self._taken)
+        if (key := (path.rest, "field")) not in self._cache:
+            batches = self.events.batches
+            parts = [path.json_field(each) or JsonField.of(path.values(each)) for each in batches]
+            found = parts[0] if len(parts) == 1 else concat_fields(parts)
+            is_plain = found.others is None and found.unreadable is None
+            self._cache[key] = found if is_plain and found.values.type != pa.null() else None
+        whole: JsonField | None = self._cache[key]
+        return whole if whole is None or self.rows is None else whole.take(self.rows)
 
     def values(self, path: FieldPath) -> list[Any]:
         """A field that has no declared column. Raises as `contents` does."""
@@ -214,8 +213,8 @@ class Field:
         self.dtype = np.dtype(_DTYPES.get(self._words, object))
 
     def read(self, picked: Picked) -> Values:
-        if self.kind is None and (column := picked.json_column(self.path)) is not None:
-            return json_values(column)
+        if self.kind is None and (found := picked.json_field(self.path)) is not None:
+            return json_values(found.values, found.integers)
         if not self.raw or picked.is_listed:
             return self._of_items(self.listed(picked))
         if self._words is not None and (rows := picked.rows) is not None:
@@ -259,11 +258,16 @@ class Field:
         return Values(np.array(items, self.dtype), valid)
 
 
-def json_values(column: pa.Array) -> Values:
+def json_values(column: pa.Array, integers: Mask | None = None) -> Values:
+    """The values of a `JsonField`, with None for those that are missing."""
     valid = column.is_valid().to_numpy(zero_copy_only=False) if column.null_count else None
     if valid is not None and column.type in _DTYPES:
         column = column.fill_null(np.zeros(1, _DTYPES[column.type]).item())
-    return Values(column.to_numpy(zero_copy_only=False), valid)
+    data = column.to_numpy(zero_copy_only=False)
+    if integers is not None:
+        data, whole = data.astype(object), data[integers].astype(np.int64)
+        data[integers] = whole
+    return Values(data, valid)
 
 
 def _words(arrow: pa.DataType) -> pa.DataType | None:

@@ -65,8 +65,9 @@ class KeyReader:
         if not fields:
             return Keys(np.zeros(len(picked), np.int64), objects([()]))
         if len(picked) > FEW and all(each.kind is None for each in fields):
-            columns = [picked.json_column(each.path) for each in fields]
-            if all(each is not None and each.type != pa.float64() for each in columns):
+            parsed = (picked.json_field(each.path) for each in fields)
+            columns = [each.values for each in parsed if each and each.values.type != pa.float64()]
+            if len(columns) == len(fields):  # equal floats may differ, as 1 and 1.0 do
                 return Keys(*self._encode(columns, None))
         if picked.is_listed or len(picked) <= FEW or not all(each.raw for each in fields):
             lists = [_canonical(each, each.listed(picked)) for each in fields]

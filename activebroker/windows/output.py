@@ -17,6 +17,7 @@ import pyarrow as pa
 from activebroker.core.errors import EventTypeError, InvalidFilter
 from activebroker.events import ANY, EventType
 from activebroker.events.columns.generic import annotation_of
+from activebroker.events.columns.json_text import Json, is_json
 from activebroker.events.columns.kinds import Kind, Misfit
 from activebroker.events.columns.records import Record
 from activebroker.events.small_batch import FEW, Ints
@@ -144,7 +145,7 @@ def _array(
             return pa.Array.from_buffers(kind.arrow, len(data), [None, words], 0)
         return pa.array(data, mask=None if valid is None else ~valid).view(kind.arrow)
     items = values.listed()
-    if column.unchecked:
+    if column.unchecked and not (column.annotation is Json and is_json(items)):
         for row, item in enumerate(items):
             try:
                 items[row] = kind.fit(item)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import islice, repeat
 from typing import Any, Self
 
 from activebroker.core.errors import InvalidFilter
@@ -19,6 +19,7 @@ from activebroker.filters.keyed import KeyedFilter, watermark_of
 from activebroker.filters.runners.join_runner import JoinRunner, Parents, in_its_stream
 from activebroker.filters.runners.keyed_stream import KeyedStream
 from activebroker.filters.runners.late_events import LateEvents
+from activebroker.filters.runners.map_runs import plain_contents
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.output_order import AlignedStream
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
@@ -135,6 +136,8 @@ class KeyedRunner(FilterRunner):
     ) -> None:
         self._result = result
         whole = self._payload.own(batch)
+        if self._run_json(stream, whole, result):
+            return
         batch, read = self._read(whole, result)
         found = self._keys.read(read)
         self._units.see(found.times, self._cls.time)
@@ -146,6 +149,24 @@ class KeyedRunner(FilterRunner):
         else:
             self._filter(stream, found, stream.confirmed(found.times))
         self._collect(stream.take(), batch, read, result)
+
+    def _run_json(self, stream: KeyedStream, batch: Batch, result: RunResult) -> bool:
+        """Run rows of `Json`, making each event when its turn comes: a list of them would
+        keep the garbage collector busy. False if the batch needs the general way."""
+        if self._timed or self._payload.parents or not self._keys.reads_json(len(batch)):
+            return False
+        if (contents := plain_contents(batch)) is None:
+            return False
+        header = repeat(batch.type.name), repeat(batch.supplier), batch.seqs.tolist()
+        events = map(Event, contents, *header, batch.times.tolist(), *batch._flags())
+        if (keys := self._keys.of_json(contents)) is not None:
+            stream.run(events, keys)
+        else:
+            found = self._keys.read(list(events))
+            stops = found.lost and self._stop_on_error
+            self._filter(stream, found.until(found.lost[0]) if stops else found, [])
+        self._append(stream.take(), result)
+        return True
 
     def _filter(self, stream: KeyedStream, found: Read, newest: Sequence[Any]) -> None:
         if self._timed:
