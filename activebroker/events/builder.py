@@ -70,11 +70,14 @@ def with_header(
     return _batch(type, [seqs, stamps, *columns], supplier)
 
 
-def build_batch(type: EventType, events: list[Event]) -> Batch:
+def build_batch(
+    type: EventType, events: list[Event], encoded: list[pa.Array] | None = None
+) -> Batch:
     """Make a batch of events that keep their own sequence numbers and times.
 
     The contents must have passed the type's `check`. Raises `ProtocolError` unless there are
-    events and one supplier published them all, `EventRefused` as `encode` does.
+    events and one supplier published them all, `EventRefused` as `encode` does. `encoded` has the
+    columns of the contents, if they exist already.
     """
     suppliers = dict.fromkeys(event.supplier for event in events)
     if len(suppliers) != 1:
@@ -86,7 +89,7 @@ def build_batch(type: EventType, events: list[Event]) -> Batch:
     if is_tick(type, len(events)) and tombstones is None and (record := type.listed) is not None:
         few = SmallBatch(events[0].supplier, type, [seqs, times, *record.columns(contents)])
         return bounded(few)
-    columns = [_INT.encode(seqs), _INT.encode(times), *type.codec.encode(contents)]
+    columns = [_INT.encode(seqs), _INT.encode(times), *(encoded or type.codec.encode(contents))]
     return _batch(type, columns, events[0].supplier, tombstones)
 
 

@@ -182,7 +182,10 @@ class JsonValue(Kind):
         return value if is_json(value) else as_json(value)
 
     def encode(self, values: list[Any]) -> pa.Array:
-        return pa.array(map(dumps, values), self.arrow, size=len(values))
+        try:
+            return pa.array(map(dumps, values), self.arrow, size=len(values))
+        except UnicodeEncodeError:  # a lone surrogate from a text, as in the key of a window
+            return pa.array(list(map(_escaped, values)), self.arrow)
 
     def decode(self, array: pa.Array) -> list[Any]:
         return list(map(loads, super().decode(array)))
@@ -199,6 +202,13 @@ class JsonValue(Kind):
                 raise
         missing = np.array([value is None for value in values], np.bool_)
         return self.encode(values).take(pa.array(np.arange(len(values)), mask=missing))
+
+
+def _escaped(value: Any) -> bytes:
+    try:
+        return dumps(value)
+    except UnicodeEncodeError:
+        return json.dumps(value).encode()
 
 
 class Parsed:

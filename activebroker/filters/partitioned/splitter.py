@@ -13,12 +13,14 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.events import Batch, sketch
+from activebroker.events import JSON, Batch, sketch
 from activebroker.events.batch import int_column
+from activebroker.events.columns.generated import ABSENT
+from activebroker.events.paths import has_json_columns, path_of
 from activebroker.events.slices import take_each
 from activebroker.events.small_batch import FEW, Ints, SmallBatch
 from activebroker.filters.event_time.unit_check import UnitCheck
-from activebroker.filters.key_selector import Keys, key_fields
+from activebroker.filters.key_selector import PLAIN_KEYS, Keys, key_fields
 from activebroker.filters.keyed import KeyedFilter, watermark_of
 from activebroker.filters.partitioned.key_hash import group_of
 from activebroker.filters.partitioned.parcels import (
@@ -100,18 +102,29 @@ def distinct_keys(batch: Batch, fields: Sequence[str]) -> tuple[Batch, Ints]:
     """Events with all keys of a batch, and for each row the one with its key. Where Arrow can tell
     the keys apart, Python then sees each only once."""
     rows = np.arange(len(batch))
-    if len(batch) < MANY or not all(name in batch.type.raw_fields for name in fields):
+    if len(batch) < MANY or (columns := _raw_columns(batch, fields)) is None:
         return batch, rows
     codes, count = np.zeros(len(batch), np.int64), 1
-    for name in fields:
+    for column in columns:
         try:
-            own, values = _encoded(batch.columns.column(name))
+            own, values = _encoded(column)
         except pa.ArrowNotImplementedError:
             return batch, rows
         codes, count = (own, values) if count == 1 else _encoded(int_column(codes * values + own))
     examples = np.empty(count, np.int64)
     examples[codes] = rows
     return batch.copy_of(examples), codes
+
+
+def _raw_columns(batch: Batch, fields: Sequence[str]) -> list[pa.Array] | None:
+    """The columns of fields, if rows with equal values in them have equal keys."""
+    if has_json_columns(batch):
+        parsed = (path_of(JSON, name).json_field(batch) for name in fields)
+        columns = [e.values for e in parsed if e and e.missing is None and e.irregular is None]
+        columns = [each for each in columns if each.type != pa.null()]
+    else:
+        columns = [batch.columns.column(name) for name in fields if name in batch.type.raw_fields]
+    return columns if len(columns) == len(fields) else None
 
 
 def _encoded(column: pa.Array) -> tuple[Ints, int]:
@@ -121,6 +134,9 @@ def _encoded(column: pa.Array) -> tuple[Ints, int]:
 
 def key_columns(batch: Batch, fields: Sequence[str]) -> list[list[Any]] | None:
     """The values of fields, if columns are certain to hold them: building events costs far more."""
+    if batch.type.whole is JSON:
+        columns = [path_of(JSON, name).values(batch, ABSENT) for name in fields]
+        return columns if PLAIN_KEYS.issuperset(map(type, chain(*columns))) else None
     if batch.type.listed is None or (isinstance(batch, SmallBatch) and len(batch) < FEW):
         return None
     if not all(name in batch.type.raw_fields for name in fields):

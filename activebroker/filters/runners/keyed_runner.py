@@ -9,7 +9,8 @@ from itertools import islice, repeat
 from typing import Any, Self
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.events import Batch, Event, sketch
+from activebroker.events import JSON, Batch, Event, build_batch, sketch
+from activebroker.events.columns.json_writer import LEAST_ROWS, checked_texts
 from activebroker.filters.attributes import state_of
 from activebroker.filters.event_time.progress import is_progress, time_in
 from activebroker.filters.event_time.timescale import TimeScale
@@ -168,6 +169,12 @@ class KeyedRunner(FilterRunner):
         self._append(stream.take(), result)
         return True
 
+    def _append(self, forwarded: list[Event], result: RunResult) -> None:
+        if self._payload.output is JSON and (whole := _json_output(forwarded)) is not None:
+            self._emit([whole], result)
+        else:
+            super()._append(forwarded, result)
+
     def _filter(self, stream: KeyedStream, found: Read, newest: Sequence[Any]) -> None:
         if self._timed:
             stream.run_timed(found.events, found.keys, found.times, newest)
@@ -311,6 +318,17 @@ class KeyedRunner(FilterRunner):
 
 class KeyedJoinRunner(JoinRunner, KeyedRunner):
     """Runs a keyed filter with several parents."""
+
+
+def _json_output(events: list[Event]) -> Batch | None:
+    """Check and encode in bulk the `Json` that a filter has forwarded. None if the events are few,
+    or have to be handled one by one."""
+    if len(events) >= LEAST_ROWS and set(map(type, events)) == {Event}:
+        with suppress(Exception):  # it is raised again, for its event
+            is_one_stream = len({event.supplier for event in events}) == 1
+            if is_one_stream and (texts := checked_texts([event.content for event in events])):
+                return build_batch(JSON, events, [texts])
+    return None
 
 
 def keyed_runner(payload: Payload, envelope: Envelope, channel: str) -> KeyedRunner:

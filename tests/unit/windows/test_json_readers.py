@@ -11,9 +11,11 @@ import pytest
 
 import activebroker as ab
 from activebroker.events import JSON, Batch
+from activebroker.events.paths import path_of
 from activebroker.filters.event_time.alignment import Facts
 from activebroker.filters.event_time.timescale import LAST_SECOND, TimeScale
 from activebroker.filters.json_masks import json_mask
+from activebroker.filters.partitioned.splitter import distinct_keys, key_columns
 from activebroker.matching.index import Index
 from activebroker.matching.operands import Objects
 from activebroker.node.effects import RunStage
@@ -96,6 +98,7 @@ def row_by_row():
         patch.setattr("activebroker.events.batch.LEAST_JSON_ROWS", 10**9)
         patch.setattr("activebroker.windows.engine.FOLDED", 10**9)
         patch.setattr("activebroker.filters.key_selector.MANY", 10**9)
+        patch.setattr("activebroker.filters.runners.keyed_runner.LEAST_ROWS", 10**9)
         yield
 
 
@@ -143,6 +146,9 @@ def test_a_predicate_has_pythons_answer_for_each_row(where):
         assert selected(predicate, batch) == (rows if expected else None)
 
 
+DIGITS = [("2024", "0000"), ("2199", "9999"), ("23:", "24:"), ("59", "60"), ("30", "75")]
+
+
 def iso_time(random, is_odd):
     parts = [
         (["2024-02-29", "1969-12-31", "2199-12-31"], ["2023-02-29", "9999-01-01", "20240101"]),
@@ -160,12 +166,27 @@ def test_times_are_those_of_the_objects(options):
     for seed in range(4 * SEEDS):
         random = Random(seed)
         times = [iso_time(random, row % 10 == 0) for row in range(ROWS)] + ODD[1:]
-        for texts in [json.dumps({"a": each}).encode() for each in times], texts_of(seed):
+        first = iso_time(random, seed % 2)
+        alike = [first] * 40 + [first.replace(*random.choice(DIGITS))]
+        columns = [[json.dumps({"a": e}).encode() for e in each] for each in (times, alike)]
+        for texts in *columns, texts_of(seed):
             found = scale.read(batch_of(texts), "a")
             with row_by_row():
                 expected = scale.read(batch_of(texts), "a")
             listed = [[e if e is None else e.tolist() for e in each] for each in (found, expected)]
             assert listed[0] == listed[1], seed
+
+
+@pytest.mark.parametrize("fields", [("k",), ("k", "u.c")])
+def test_a_partitioner_finds_the_key_of_each_row(fields):
+    for seed in range(4 * SEEDS):
+        examples, codes = distinct_keys(batch := batch_of(texts_of(seed) * 2), fields)
+        with row_by_row():
+            keys = [path_of(JSON, name).values(batch, LACKING) for name in fields]
+        found = key_columns(examples, fields)
+        assert found is None or not any(LACKING in each for each in keys)
+        found = found or [path_of(JSON, name).values(examples, LACKING) for name in fields]
+        assert repr([[each[code] for code in codes] for each in found]) == repr(keys), seed
 
 
 class Numbered(ab.KeyedFilter):
@@ -234,7 +255,8 @@ def outcome(script, seed):
         for each in results:
             found += [(event.seq, repr(event.content)) for event in each.events]
             found += [(e.seq, e.error, e.content) for e in each.errors if e.seq >= 0]
-            found += [e.error for e in each.errors if e.seq < 0]
+            # Reports about results have no order: windows that close together go field by field.
+            found += sorted(e.error for e in each.errors if e.seq < 0)
     return found
 
 
@@ -259,3 +281,12 @@ def test_regular_rows_never_become_events(name, monkeypatch):
     with closing(Harness(script)) as harness:
         result = harness.run(RunStage(STAGE, (batch,), spans=(("s", (STAGE, 0)),), facts=facts))
     assert result.events and not result.errors and not built
+
+
+def test_a_lone_surrogate_is_a_key_and_a_value():
+    script = Script(Aggregate(Tumbling(50), **BY_KEY, all=Collect("k")), [], ab.Json, end=False)
+    batch = batch_of([rb'{"at": 1, "k": "\ud800"}', b'{"at": 2, "k": "a"}', b'{"at": 99}'])
+    work = RunStage(STAGE, (batch,), spans=(("s", (STAGE, 0)),), facts=Facts(opened={"s": STAGE}))
+    with closing(Harness(script)) as harness:
+        found = [(each.k, each.all) for each in harness.run(work).contents]
+    assert found == [("\ud800", ["\ud800"]), ("a", ["a"])]
