@@ -543,11 +543,14 @@ def test_fields_that_are_cut_out_equal_the_parsed_ones(format):
         ("combined", lambda e: e["bytes"] > 20 or e["user"].lower() == "aann"),
         ("combined", lambda e: e["time"] == "2020"),
         ("syslog", lambda e: e["pid"] > 17),
+        (None, lambda e: e["pid"] > 17 or e["rest"].lower() == "é"),
         ("syslog", lambda e: "aa" in e["message"].lower()),
     ],
 )
 def test_cutting_fields_changes_no_event_and_no_dead_letter(format, test, monkeypatch):
-    block, wanted = block_of("\n".join(mutated(format)), format), extract(test).predicate
+    options = {} if format else {"pattern": r"(?P<tag>[^(?P<x> ]+)\[(?P<pid>\d+)\](: (?P<rest>.))?"}
+    block = block_of("\n".join(mutated(format or "syslog")), format, **options)
+    wanted = extract(test).predicate
     parse, parsed = type(block.grammar).parse, []
     monkeypatch.setattr(
         type(block.grammar), "parse", lambda self, e: parsed.append(len(e)) or parse(self, e)

@@ -22,7 +22,6 @@ from activebroker.records.block import BadRecord, Block, Decoded
 from activebroker.records.cells import decoded
 from activebroker.records.json_blocks import JsonLines
 from activebroker.records.logs.grammars import Cells, Grammar, Syslog, mapped
-from activebroker.records.logs.layouts import cut_fields
 from activebroker.records.logs.literal_search import LiteralSearch
 from activebroker.records.logs.timestamps import Calendar
 from activebroker.records.natives import item_of, native_classes
@@ -85,7 +84,7 @@ class LogRecords(Block, Searchable[Bools]):
         if not is_worth or keys & self.defaults.keys() or not judge.judging.is_due(len(places)):
             return mask
         mask, ranges = mask.copy(), (self.data, self.starts[places], self.ends[places])
-        for some, cells in cut_fields(self.grammar.layouts, keys, *ranges):
+        for some, cells in self.grammar.preview(keys, *ranges):
             read, is_bad = {}, np.zeros(len(some), np.bool_)
             for key, (texts, codes) in cells.items():
                 reasons: dict[int, str] = {}

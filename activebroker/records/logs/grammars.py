@@ -15,10 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.records import spans
-from activebroker.records.logs.layouts import Layout, Part
+from activebroker.records.logs.layouts import Layout, Part, cut_fields, distinct
 from activebroker.records.logs.timestamps import APACHE, EPOCH, ISO, MONTH, SYSLOG, Calendar
-from activebroker.records.regexes import for_arrow, group_names, numeric_groups
+from activebroker.records.regexes import capturing, for_arrow, group_names, numeric_groups
 from activebroker.records.spans import Bools, Ints
+from activebroker.records.target import Values
 
 Cells = dict[str, list[Any]]  # by key, a value for each of some records
 _BOM = "\ufeff"
@@ -59,6 +60,20 @@ class Grammar:
 
     def timestamp(self, text: str, calendar: Calendar) -> str | None:
         return calendar.iso(text)
+
+    def preview(
+        self, keys: set[str], data: bytes, starts: Ints, ends: Ints
+    ) -> Iterator[tuple[Ints, dict[str, Values]]]:
+        """As `parse`, for only these keys, and only the records in which they are quick to find."""
+        if self.layouts:
+            yield from cut_fields(self.layouts, keys, data, starts, ends)
+        elif keys and keys <= self._strings | self.numbers:
+            texts = spans.cut(data, starts, ends).view(pa.large_string())
+            found = pc.extract_regex(texts, capturing(self._patterns[0], keys))
+            fits = pc.and_(found.is_valid(), pc.ascii_is_printable(texts))  # others need decoding
+            if len(found := found.filter(fits)):
+                places = np.flatnonzero(fits.to_numpy(False))
+                yield places, {key: distinct(found.field(key)) for key in keys}
 
     def parse(self, records: pa.Array) -> Iterator[tuple[Ints, Cells]]:
         """The places of the records that fit, in groups that have the same keys."""

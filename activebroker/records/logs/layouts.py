@@ -51,11 +51,15 @@ def cut_fields(
                 break
             end = _find(data, part.delimiter[0], start) if part.delimiter else ends[places]
             for key in part.fields.keys() & keys:
-                coded = spans.cut(data, start, end).view(pa.large_string()).dictionary_encode()
-                items = list(map(part.fields[key], coded.dictionary.to_numpy(False)))
-                cells[key] = Values(items, coded.indices.to_numpy().astype(np.int64))
+                texts, codes = distinct(spans.cut(data, start, end).view(pa.large_string()))
+                cells[key] = Values(list(map(part.fields[key], texts)), codes)
             start = end + len(part.delimiter)
         yield places, cells
+
+
+def distinct(texts: pa.Array) -> Values:
+    coded = texts.dictionary_encode()
+    return Values(spans.as_list(coded.dictionary), coded.indices.to_numpy().astype(np.int64))
 
 
 def _find(data: bytes, byte: int, starts: Ints) -> Ints:
