@@ -40,6 +40,6 @@ def split_moves(status: Status, broker: str, to: str) -> tuple[MoveTo, ...]:
 
 
 def _work(stage: StageStatus) -> float:
-    """The work of a stage, as a number of events that run through Python."""
-    passed = stage.taken_events - stage.python_events
-    return stage.python_events + PASSED * passed
+    """The work of a stage, as a number of events that need a run."""
+    run = stage.run_events or stage.python_events  # earlier releases report only the latter
+    return run + PASSED * (stage.taken_events - run)

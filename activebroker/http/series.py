@@ -58,7 +58,7 @@ MEANINGS = {
     "delivered_events_total": "Events that have arrived at subscriptions.",
     "filters": "Running filters, logs and sinks.",
     "filter_input_events_total": "Events that the filter has taken.",
-    "filter_python_events_total": "Input events for which Python ran.",
+    "filter_python_events_total": "Input events that the filter's Python saw.",
     "filter_output_events_total": "Events that the filter has forwarded.",
     "filter_failed_events_total": "Input events on which the filter raised, or that were late.",
     "filter_late_events_total": "Failed events that were late.",

@@ -68,6 +68,7 @@ def _stage(plane: Plane, stage: Stage | Fold) -> StageStatus:
         id=stage.spec.id,
         channel=stage.spec.channel,
         taken_events=stage.counters.taken_events,
+        run_events=stage.counters.run_events,
         python_events=stage.counters.python_events,
         emitted_events=stage.outlet.emitted.events,
         lost_events=stage.counters.lost_events,

@@ -19,9 +19,10 @@ from activebroker.observe.report import Channel, Derivation
 from predicate_extract import Extraction, Reason
 
 
-def explanation(extraction: Extraction) -> RenderableType:
+def explanation(extraction: Extraction, why_python: str | None = None) -> RenderableType:
     """Predicate, exactness, the source with the lines that weakened it marked, and why."""
-    findings = Padding(_findings(extraction), (1, 2), expand=False)
+    _add_columns(table := _findings(extraction), why_python)
+    findings = Padding(table, (1, 2), expand=False)
     parts: list[RenderableType] = [_heading(extraction), findings]
     if extraction.source is not None:
         parts.append(
@@ -40,7 +41,9 @@ def explanation(extraction: Extraction) -> RenderableType:
     return Group(*parts, "")
 
 
-def operator_explanation(description: str, parents: Mapping[str, Extraction]) -> RenderableType:
+def operator_explanation(
+    description: str, parents: Mapping[str, Extraction], why_python: str | None = None
+) -> RenderableType:
     """Of a window or a pattern: what it does, what it asks of each parent, and why no less."""
     table = Table.grid(padding=(0, 2))
     for parent, each in parents.items():
@@ -48,6 +51,7 @@ def operator_explanation(description: str, parents: Mapping[str, Extraction]) ->
         table.add_row(plain(label), plain(str(each.predicate), "bold green"))
         if each.projection is not None or each.why_all:
             table.add_row("fields", _fields(each))
+    _add_columns(table, why_python)
     parts: list[RenderableType] = [_heading(next(iter(parents.values())))]
     parts += [*_described(description), Padding(table, (1, 2), expand=False)]
     if reasons := tuple(dict.fromkeys(r for each in parents.values() for r in each.reasons)):
@@ -67,6 +71,7 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
         table.add_row("derived from", plain(", ".join(channel.branches) or channel.parent or ""))
     table.add_row("predicate", plain(channel.shown_predicate, "bold green"))
     table.add_row("exact", channel.exactness)
+    _add_columns(table, channel.why_python)
     if channel.fields is not None:
         table.add_row("fields sent", plain(", ".join(channel.fields) or "none"))
     if channel.pushed_keys:
@@ -85,20 +90,29 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
 
 
 def hops(channel: Channel, channels: list[Channel]) -> Table:
-    """What is asked of each hop from the suppliers to a derived channel, and why it is not
-    narrower."""
+    """What is asked of each hop from the suppliers to a derived channel, why it is not
+    narrower, and whether each step runs on columns."""
     named = {each.name: each for each in channels if each.wants is not None}
     way = [named.pop(channel.name)] if channel.name in named else []
     for hop in way:
         above = reversed(hop.branches or [hop.parent or ""])
         way += [named.pop(name) for name in above if name in named]
     table = Table(box=box.SIMPLE_HEAD)
-    for heading in ("from", "to", "at", "predicate", "reason"):
+    for heading in ("from", "to", "at", "predicate", "reason", "on columns"):
         table.add_column(heading, overflow="fold")
     for each in (each for each in reversed(way) if each.role not in (KEY_GROUP, MERGER)):
         cells = ", ".join(each.branches) or each.parent, each.name, each.at, each.wants, each.why
-        table.add_row(*(plain(cell or "") for cell in cells))
+        table.add_row(*(plain(cell or "") for cell in cells), _on_columns(each.why_python))
     return table
+
+
+def _add_columns(table: Table, why_python: str | None) -> None:
+    if why_python is not None:
+        table.add_row("on columns", _on_columns(why_python))
+
+
+def _on_columns(why_python: str | None) -> Text:
+    return plain("" if why_python is None else f"no: {why_python}" if why_python else "yes")
 
 
 def _heading(extraction: Extraction) -> Text:

@@ -93,6 +93,7 @@ class Channel(msgspec.Struct, frozen=True):
     predicate_set: bool = False  # of its rules goes upstream, in place of `predicate`
     answers: tuple[AnswerStatus, ...] = ()
     gaps: list[GapRecord] = []
+    why_python: str | None = None  # empty if its filter runs on columns; None if that is unknown
 
     @property
     def shown_predicate(self) -> str:
@@ -109,7 +110,7 @@ class Derivation(msgspec.Struct, frozen=True):
 
     Of `lost_events`, `late_events` came later than a keyed filter allows; it has instances for so
     many `keys`.
-    `python_events` are those of `taken_events` for which Python ran. `backlog` batches wait for the
+    `python_events` are those of `taken_events` that its code saw. `backlog` batches wait for the
     filter, and in them `queue_length` events. The rate of `cpu_seconds` is its share of a CPU.
     A filter that takes events in time order has a `watermark`, which the supplier that it
     `waits_for` holds back; `waiting_events` have come, and are later than that. A filter in a
@@ -140,6 +141,7 @@ class Derivation(msgspec.Struct, frozen=True):
     stall: str = ""  # for whom its events have waited long, and what helps
     tables: str = ""  # for which it waits; `stall` says why
     replayed_events: int = 0  # dead letters that have succeeded; `lost_events` never falls
+    run_events: int = 0  # of those taken, the ones that the predicate alone did not decide
 
 
 class Part(msgspec.Struct, frozen=True):

@@ -67,6 +67,7 @@ class StageStatus(msgspec.Struct, frozen=True, gc=False):
     state_bytes: int | None = None  # in its last snapshot; None if it has taken none
     tables: str = ""  # for which it waits; `stall` says why
     replayed_events: int = 0  # dead letters that have succeeded; `lost_events` never falls
+    run_events: int = 0  # of those taken, the ones that the predicate alone did not decide
 
 
 class PartStatus(msgspec.Struct, frozen=True):
@@ -213,6 +214,7 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     predicate: str | None = None
     exact: bool | None = None
     exact_transform: bool = False
+    why_python: str | None = None  # empty if its filter runs on columns; None if that is unknown
     predicate_set: bool = False  # of its rules goes upstream, in place of `predicate`
     wants: str | None = None  # the predicate by which its parent sends it events
     why: str = ""  # it wants no less

@@ -46,7 +46,7 @@ from activebroker.windows.layouts import Part
 from activebroker.windows.output import result_class
 from activebroker.windows.partial import HASH, PaneMerger, Panes, has_plain_keys, partial_columns
 from activebroker.windows.shapes import Session, Shape
-from predicate_extract import Extraction
+from predicate_extract import Extraction, Reason
 from predicate_extract.algebra.projection import Projection, union
 
 MAX_OPEN = 5_000_000
@@ -231,6 +231,22 @@ class Aggregate(Operator):
 
         return self.where, build
 
+    def __why_python__(self, inputs: Inputs) -> Reason | str:
+        for name, each in self.aggregates.items():
+            if isinstance(each, Fold):
+                return f"{name} is a Fold"
+            if each.field is None and not isinstance(each, Count):
+                return f"{name} keeps whole contents; give it a field"
+        for parent, type_ in inputs.items():
+            if key_function_of(self, parent):
+                return "its key is a function; name fields instead"
+            if (
+                self.where is not None
+                and not (found := extraction_of(self.where, type_, False)).exact
+            ):
+                return found.reasons[0] if found.reasons else "its where is not exact"
+        return ""
+
     def __keeps_earlier_where__(self) -> bool:
         return bool(self._earlier)
 
@@ -353,6 +369,9 @@ class PartialAggregate(Half):
     def __where__(self) -> tuple[object, Callable[[Inputs], Callable[[Batch], Verdicts]]]:
         return self.whole.__where__()
 
+    def __why_python__(self, inputs: Inputs) -> Reason | str:
+        return self.whole.__why_python__(inputs)
+
     def layout(self) -> Any:
         return self.key_fields(""), self.whole.layout()
 
@@ -406,6 +425,9 @@ class FinalAggregate(Half):
 
     def evaluation(self, context: Context) -> Evaluation:
         return PaneMerger(self.whole._bind({"": event_type_of(self.events)}), context)
+
+    def __why_python__(self, inputs: Inputs) -> Reason | str:
+        return self.whole.__why_python__({})
 
     def layout(self) -> Any:
         return "final", self.whole.layout()

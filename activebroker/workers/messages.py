@@ -73,6 +73,7 @@ class Result(Struct, array_like=True):
     cuts: list[bytes] = []
     uptake: Uptake | None = None
     gaps: list[tuple[str, str, Number, Number]] = []
+    column_events: Number = 0
 
 
 class Reply(Struct, tag=True, omit_defaults=True):
@@ -96,6 +97,7 @@ class Forwarded(Struct, tag=True):
     cpu_seconds: Annotated[float, Meta(ge=0)]
     batches: list[Piece]
     keys: Number
+    column_events: Number = 0
 
 
 class Fetch(Struct, tag=True):

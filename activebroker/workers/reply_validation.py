@@ -56,7 +56,7 @@ class ReplyValidator:
             return Outcome(self._answers(job, reply), reply.shared)
         if not isinstance(work := job.work, RunStage):
             raise ProtocolError("events that were not asked for")
-        result = RunResult(keys=reply.keys)
+        result = RunResult(keys=reply.keys, column_events=reply.column_events)
         for each in reply.batches:
             result.forward(self._output(work, each))
         return Outcome([WorkDone(work.stage, result)])
@@ -124,6 +124,7 @@ class ReplyValidator:
             rows=[None if each is None else self._row(work, each) for each in told.rows],
             standing=told.standing and self._standing(told.standing),
             cuts=told.cuts,
+            column_events=told.column_events,
             uptake=told.uptake,
             gaps={(cause, _name(name)): (first, last) for cause, name, first, last in told.gaps},
         )

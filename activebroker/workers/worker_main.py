@@ -361,14 +361,14 @@ class _Lane:
         if len(outcome.answers) != 1 or not isinstance(done := outcome.answers[0], WorkDone):
             return None
         result, pieces = done.result, []
-        if result != RunResult(result.output, keys=result.keys):
+        if result != RunResult(result.output, keys=result.keys, column_events=result.column_events):
             return None
         for batch, stream in result.output:
             if stream or isinstance(batch, str) or batch.type.fingerprint not in self._told:
                 return None
             if batch.num_rows:
                 pieces.append(self._piece(batch))
-        return Forwarded(0.0, pieces, result.keys)
+        return Forwarded(0.0, pieces, result.keys, result.column_events)
 
     def _reply(self, outcome: Outcome) -> Reply:
         reply = Reply(shared=outcome.shared)
@@ -423,6 +423,7 @@ class _Lane:
             result.cuts,
             result.uptake,
             [(*key, *span) for key, span in result.gaps.items()],
+            result.column_events,
         )
 
     def _piece(self, batch: Batch) -> Piece:

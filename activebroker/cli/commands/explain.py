@@ -10,7 +10,7 @@ import re
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
@@ -26,6 +26,7 @@ from activebroker.cli.support.console import console
 from activebroker.cli.support.session import Key, visit
 from activebroker.core.cores import usable_cores
 from activebroker.core.errors import (
+    ActiveBrokerError,
     InvalidFilter,
     MissingExtra,
     UnknownChannel,
@@ -38,6 +39,7 @@ from activebroker.filters import FilterSpec, analyse
 from activebroker.filters.event_time.operator import Inputs
 from activebroker.filters.rules.loader import search_rules, source_roots
 from activebroker.filters.shipping.analysis import extraction_of
+from activebroker.filters.shipping.packer import pack
 from activebroker.filters.shipping.projection import as_sent
 from activebroker.observe import explanation, hops, placement, report, survey
 from activebroker.observe.explanation import operator_explanation
@@ -59,7 +61,8 @@ def explain(
         typer.Option(
             "--type",
             metavar="module:DATACLASS",
-            help="The events' type (also FILE.py:DATACLASS): fields that it lacks are errors.",
+            help="The events' type (also FILE.py:DATACLASS, or activebroker:Json): fields that it "
+            "lacks are errors, and it decides whether the filter runs on columns.",
         ),
     ] = None,
     parents: Annotated[
@@ -146,16 +149,15 @@ def explain(
         _print_json([row for each in analysed for row in _rows(*each)])
         return
     out = console()
-    for description, extractions in analysed:
+    for description, extractions, why in analysed:
         if as_sql:
             typer.echo(_where(extractions[""], input_type, dialect))
         elif description is not None:
-            out.print(operator_explanation(description, extractions))
+            out.print(operator_explanation(description, extractions, why))
         else:
             for parent, each in extractions.items():
-                out.print(
-                    explanation(replace(each, name=f"{each.name} on {parent}") if parent else each)
-                )
+                named = replace(each, name=f"{each.name} on {parent}") if parent else each
+                out.print(explanation(named, why))
 
 
 def _inputs(parents: list[str], default: EventType) -> Inputs:
@@ -171,20 +173,35 @@ def _inputs(parents: list[str], default: EventType) -> Inputs:
 
 def _analysed(
     spec: FilterSpec, inputs: Inputs, header: bool
-) -> tuple[str | None, dict[str, Extraction]]:
-    """The description, if it is a window or a pattern; and the extraction for each parent."""
+) -> tuple[str | None, dict[str, Extraction], str | None]:
+    """The description, if it is a window or a pattern; the extraction for each parent; and
+    `Findings.why_python`."""
     description = None if spec.operator is None else spec.operator.prepared(inputs).describe()
     if "" in inputs:
         found = {"": analyse(spec, inputs[""], header)}
     else:
         found = {name: extraction_of(spec, t, header, name) for name, t in inputs.items()}
-    return description, {n: as_sent(spec, inputs[n], each, n) for n, each in found.items()}
+    sent = {name: as_sent(spec, inputs[name], each, name) for name, each in found.items()}
+    return description, sent, _why_python(spec, inputs, next(iter(found.values())))
 
 
-def _rows(description: str | None, extractions: dict[str, Extraction]) -> Iterator[dict[str, Any]]:
+def _why_python(spec: FilterSpec, inputs: Inputs, found: Extraction) -> str | None:
+    """None without the events' type, and for a filter that cannot be shipped as it is."""
+    if ANY not in inputs.values():
+        with suppress(ActiveBrokerError):
+            parents = None if "" in inputs else inputs
+            findings = pack(spec, inputs.get("", ANY), found, key=b"", parents=parents).findings
+            return findings.why_python if findings else None
+    return None
+
+
+def _rows(
+    description: str | None, extractions: dict[str, Extraction], why_python: str | None
+) -> Iterator[dict[str, Any]]:
     for parent, each in extractions.items():
         more = {"parent": parent, "description": description}
-        yield each.to_dict() | {name: value for name, value in more.items() if value}
+        known = {} if why_python is None else {"why_python": why_python}
+        yield each.to_dict() | known | {name: value for name, value in more.items() if value}
 
 
 def _explain_channel(name: str, address: str, key: str | None, as_json: bool) -> None:

@@ -212,6 +212,7 @@ def _channel(context: Context, channel: Channel) -> ChannelStatus:
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
+        why_python=channel.envelope.findings.why_python if channel.envelope.findings else None,
         exact_transform=bool(channel.envelope.transform),
         predicate_set=bool(channel.envelope.any_of),
         wants=None if channel.closed else wants(channel),

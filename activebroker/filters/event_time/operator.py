@@ -22,7 +22,7 @@ from activebroker.filters.event_time.ordered import Ordered, Verdicts
 from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.filters.filter import FIFOFilter
-from predicate_extract import TRUE, Extraction
+from predicate_extract import TRUE, Extraction, Reason
 from predicate_extract.algebra.projection import Projection
 
 # One field, several, a function of the content, or none: all events have the same key.
@@ -168,6 +168,10 @@ class Operator(FIFOFilter[Any]):
     def __where__(self) -> tuple[object, Callable[[Inputs], Callable[[Batch], Verdicts]]] | None:
         """If a condition alone chooses its events: that condition, and what builds its test."""
         return None
+
+    def __why_python__(self, inputs: Inputs) -> Reason | str:
+        """What keeps it from running on columns; empty if nothing does."""
+        return "it matches events one at a time"
 
     def __keeps_earlier_where__(self) -> bool:
         """Whether it can apply the condition of the version before to that version's events."""

@@ -96,6 +96,7 @@ class RunResult:
     state_lost: bool = field(default=False, kw_only=True)  # before the run, with a worker
     # By cause and supplier: the first and last event whose results may be missing or wrong.
     gaps: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict, kw_only=True)
+    column_events: int = field(default=0, kw_only=True)  # of the input, those that no code saw
     keys: int = 0  # instances of a keyed filter now
     changed: bool = False  # intercept hooks have changed the state, if that was asked
     update: Update | None = None  # of shared objects
@@ -132,6 +133,7 @@ class RunResult:
         self.failures += later.failures
         for key, span in later.gaps.items():
             self.note_gap(*key, span)
+        self.column_events += later.column_events
         self.late += later.late
         self.late_samples += later.late_samples
         self.stopped, self.keys = later.stopped, later.keys

@@ -179,11 +179,25 @@ class FilterRunner:
             return
         batch = self._payload.own(batch)
         if self._transformer is not None and batch.num_rows >= Transformer.LEAST_ROWS:
-            self._transformer.run(batch, result, partial(self._run_code, instance))
+            self._run_columns(self._transformer, instance, batch, result)
         elif self._selector is not None:
-            self._selector.run(batch, result, partial(self._run_code, instance))
+            self._run_columns(self._selector, instance, batch, result)
         else:
             self._run_code(instance, batch, result)
+
+    def _run_columns(
+        self,
+        exact: Transformer | JsonSelector,
+        instance: FIFOFilter,
+        batch: Batch,
+        result: RunResult,
+    ) -> None:
+        def code(rows: Batch, into: RunResult) -> None:
+            result.column_events -= len(rows)
+            self._run_code(instance, rows, into)
+
+        result.column_events += len(batch)
+        exact.run(batch, result, code)
 
     def _run_code(self, instance: FIFOFilter, batch: Batch, result: RunResult) -> None:
         if isinstance(instance, Map) and type(instance).enqueue is Map.enqueue:

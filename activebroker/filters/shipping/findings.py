@@ -29,15 +29,15 @@ class Findings(Struct, frozen=True, array_like=True, gc=False):
     conditions: tuple[int, ...]  # the lines that have made the predicate
     obstacles: tuple[Obstacle, ...]
     digest: str = ""  # of a pure filter; equal ones of one author share their runs
+    why_python: str | None = None  # empty if it runs on columns; None from earlier releases
 
 
-def findings_of(found: Extraction) -> Findings | None:
-    if found.source is None and not found.reasons:
-        return None
+def findings_of(found: Extraction, why_python: str) -> Findings:
     reasons = found.reasons[:MOST_OBSTACLES]
     return Findings(
         encodable(PurePath(found.filename or "").name),
         found.first_line,
         found.lines,
         tuple(Obstacle(e.line, *map(encodable, (e.code, e.message, e.hint))) for e in reasons),
+        why_python=encodable(why_python),
     )

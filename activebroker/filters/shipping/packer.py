@@ -42,6 +42,7 @@ from activebroker.filters.pickling.identity import (
 from activebroker.filters.pickling.imports import imports_after
 from activebroker.filters.pickling.pickler import dump_code
 from activebroker.filters.shared import shared_objects
+from activebroker.filters.shipping.column_obstacles import why_python
 from activebroker.filters.shipping.event_time import alignment_of, tracking_of
 from activebroker.filters.shipping.expressions import expressions_of
 from activebroker.filters.shipping.filter_spec import FilterSpec
@@ -188,9 +189,10 @@ def pack(
         ),
         input=None if input_type is ANY else describe(input_type),
         output=describe(output),
-        findings=findings_of(extraction),
         body=body,
     )
+    why = why_python(spec, parents or {"": input_type}, extraction, unsigned)
+    unsigned = msgspec.structs.replace(unsigned, findings=findings_of(extraction, why))
     if not spec.lineage.partitioned:
         types = input_type.cls, output.cls, special
         return signed(unsigned, key, findings=with_digest(spec, unsigned, types))

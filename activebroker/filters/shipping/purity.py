@@ -19,7 +19,8 @@ _LOOKS_OUTSIDE = "CALL", "IMPORT", "LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"  # p
 
 def with_digest(spec: FilterSpec, envelope: Envelope, types: object) -> Findings | None:
     """An envelope's findings, with a digest if its filter is pure."""
-    if envelope.findings and _is_pure(envelope) and _starts_alike(spec):
+    is_analysed = envelope.source is not None or (envelope.findings and envelope.findings.obstacles)
+    if envelope.findings and is_analysed and _is_pure(envelope) and _starts_alike(spec):
         with suppress(Exception):  # then it runs by itself
             return replace(envelope.findings, digest=identity((*spec.code, types)))
     return envelope.findings

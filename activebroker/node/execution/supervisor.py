@@ -240,6 +240,7 @@ class Supervisor:
             if unsure:
                 return None
             result.forward(*made)
+            result.column_events += len(batch)
             most -= sum(each.nbytes for each in made)
             if batch.supplier not in self._streams and not isinstance(last, str):
                 self._streams[batch.supplier] = batch.copy_of([])

@@ -67,13 +67,14 @@ def test_the_automaton_and_what_is_pushed(explain):
         "refund  cents < 0",
         "large   cents > 50000",
         "",
-        "pushed  cents < 100 OR cents > 50000",
+        "pushed      cents < 100 OR cents > 50000",
+        "on columns  no: it matches events one at a time",
     ]
 
 
 def test_why_a_strict_pattern_needs_every_event(explain):
     shown = explain("strict", "--type", "TYPE")
-    assert "pushed  TRUE" in shown
+    assert "pushed      TRUE" in shown
     assert "not_next" in shown.partition("Why it is not narrower")[2]
 
 

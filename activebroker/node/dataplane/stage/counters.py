@@ -13,7 +13,9 @@ from activebroker.protocol.totals import Counts
 class StageCounters:
     totals: Counts
     taken_events: int = 0
-    python_events: int = 0  # of these, those that the filter was run on
+    run_events: int = 0  # of these, those that the predicate alone did not decide
+    python_events: int = 0  # of these, those that the filter's code saw
+    events_in_hand: int = 0  # of the work under way, if it may run code
     lost_events: int = 0
     late_events: int = 0  # of these, those that came later than the filter allows
     keys: int = 0  # that the filter has instances for
@@ -22,12 +24,14 @@ class StageCounters:
     usage: Usage | None = None
     unsaved_since: float | None = None  # when its last checkpoint began to be behind
 
-    def took(self, events: int, in_python: bool = False) -> None:
+    def took(self, events: int) -> None:
         self.taken_events += events
         self.totals.taken_events += events
-        if in_python:
-            self.python_events += events
-            self.totals.python_events += events
+
+    def took_for_run(self, events: int, has_code: bool) -> None:
+        self.took(events)
+        self.run_events += events
+        self.events_in_hand += events if has_code else 0
 
     def lost(self, events: int, late: int = 0) -> None:
         self.lost_events += events
@@ -37,6 +41,9 @@ class StageCounters:
 
     def ran(self, result: RunResult, cpu_seconds: float) -> None:
         self.cpu_seconds, self.cpu_in_hand = self.cpu_seconds + cpu_seconds, 0.0
+        seen, self.events_in_hand = max(0, self.events_in_hand - result.column_events), 0
+        self.python_events += seen
+        self.totals.python_events += seen
         self.totals.cpu_seconds += cpu_seconds
         self.totals.stops += result.stopped
         self.totals.keys += result.keys - self.keys

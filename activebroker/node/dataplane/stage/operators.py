@@ -38,6 +38,7 @@ class Operator:
     report it."""
 
     exact = True  # the predicate alone decides, so that no code has to run
+    has_code = True  # its runs may give events to a filter's Python
     stateless = True
     aligns = False  # it takes the events of all suppliers in time order
     merges = False  # it makes one stream of them, in an order that recovery has to repeat
@@ -112,6 +113,8 @@ class Filter(Operator):
         self.exact = envelope.exact
         self.stateless = envelope.exact and not envelope.lineage.carries
         self.aligns = self.reorders = envelope.alignment is not None
+        if self.aligns and envelope.findings and envelope.findings.why_python == "":
+            self.has_code = False  # a window of built-in aggregates
         self.commits, self.tables = envelope.commits, envelope.tables
         if spec.spooled and (self.tables or not (self.stateless and spec.sequenced)):
             self.commits = True  # see `spooled_stages.py`
@@ -152,12 +155,13 @@ class Filter(Operator):
 
 
 class Keeper(Filter):
-    publishes = True
+    publishes, has_code = True, False
     growth = GROWTH  # each piece costs a checkpoint
 
 
 class Sink(Filter):
     always_ends = gets_all = True
+    has_code = False
 
     def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
         super().__init__(spec, envelope)
@@ -228,6 +232,8 @@ class KeyGroup(Filter):
 
 
 class Merger(Filter):
+    has_code = False
+
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
         super().__init__(spec, envelope)
         self.aligns, self.reorders, self.batches, self.tables = False, True, None, ()

@@ -273,7 +273,7 @@ class Stage(Assembly):
 
     def _count(self, piece: Piece) -> None:
         for chunk in (each for each in piece.items if isinstance(each, Chunk)):
-            self.counters.took(events_in(chunk.batch), in_python=True)
+            self.counters.took_for_run(events_in(chunk.batch), self.operator.has_code)
             if self.hooks is not None:
                 self.hooks.saw(chunk)
 
