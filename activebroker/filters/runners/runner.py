@@ -32,6 +32,7 @@ from activebroker.filters.runners.fast_paths import (
 )
 from activebroker.filters.runners.hints import HINTED, add_hint, hint, output_hint
 from activebroker.filters.runners.intercept_calls import call_hook, comparable_state
+from activebroker.filters.runners.json_runs import coalesced
 from activebroker.filters.runners.json_selector import JsonSelector
 from activebroker.filters.runners.map_runs import in_pieces, plain_contents, run_map
 from activebroker.filters.runners.migration import Migration, begin
@@ -128,6 +129,8 @@ class FilterRunner:
                 for mapped in () if result.stopped else self._map_batches(some):
                     result.extend(mapped)
             return result
+        if given is items and (self._transformer or self._selector):
+            given = coalesced(items)
         for item in given:
             if result.stopped:
                 break
@@ -178,7 +181,7 @@ class FilterRunner:
         if result.stopped:  # by on_start
             return
         batch = self._payload.own(batch)
-        if self._transformer is not None and batch.num_rows >= Transformer.LEAST_ROWS:
+        if self._transformer is not None and self._transformer.pays_for(batch):
             self._run_columns(self._transformer, instance, batch, result)
         elif self._selector is not None:
             self._run_columns(self._selector, instance, batch, result)

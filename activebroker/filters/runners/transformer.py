@@ -71,6 +71,10 @@ class Transformer:
             return cls(envelope, output, tables) if envelope.transform else None
         return None
 
+    def pays_for(self, batch: Batch) -> bool:
+        """Whether the expressions are quicker for a batch than the code."""
+        return self._are_many(batch) if batch.type.whole is JSON else len(batch) >= self.LEAST_ROWS
+
     def run(
         self, batch: Batch, result: RunResult, code: Callable[[Batch, RunResult], None]
     ) -> None:

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import AccessDenied, ActiveBrokerError, FilterCrashed, error_line
 from activebroker.events import Batch, dump
 from activebroker.filters import Envelope, Failure, RunResult
+from activebroker.filters.runners.json_runs import coalesced
 from activebroker.filters.runners.transformer import Transformer
 from activebroker.node.dataplane.stage.effect_failure import failed
 from activebroker.node.effects import (
@@ -235,7 +236,7 @@ class Supervisor:
             self._streams.pop(last, None)
         if transformer is None or (self._workers and isinstance(last, str)):  # it ends an instance
             return None
-        for batch in (item for item in work.items if not isinstance(item, str)):
+        for batch in (item for item in coalesced(work.items) if not isinstance(item, str)):
             made, unsure = transformer.apply(batch, most)
             if unsure:
                 return None
@@ -267,7 +268,8 @@ class Supervisor:
 
     def _changed(self, envelope: Envelope) -> None:
         self._envelope, self.spec = envelope, replace(self.spec, envelope=envelope, successor=None)
-        self._transformer, self._streams = None, self._streams if envelope.transform else {}
+        self._transformer = None
+        self._streams = self._streams if envelope.transform and not envelope.tables else {}
 
     def _run(self, work: RunStage, attempts: int = DEATHS // 2) -> list[Answer]:
         commits = self._envelope.commits

@@ -329,6 +329,15 @@ def test_a_source_learns_the_fields_that_most_of_its_records_need() -> None:
     assert reads.paths == (("a",), ("b",))
 
 
+def test_small_batches_of_one_supplier_run_together() -> None:
+    step = Step(lambda r: {"a": 1 / r["i"]}, Versions())
+    batch = batch_of([json.dumps({"i": n % 150}) for n in range(200)])
+    items = [*(batch.slice(n, 10) for n in range(0, 200, 10)), batch.of_supplier("b"), "a"]
+    result = FilterRunner.of(step.payload, step.envelope, "c").run(items)
+    assert [(each.supplier, len(each)) for each in result.batches] == [("a", 198), ("b", 198)]
+    assert [each.seq for each in result.failures] == [0, 150] * 2
+
+
 @pytest.mark.parametrize("places", [0, 1, 2, 6, 15])
 def test_rounding_is_that_of_python(places: int) -> None:
     rng = Random(places)

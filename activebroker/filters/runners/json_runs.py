@@ -1,0 +1,40 @@
+"""Joins the small `Json` batches of a piece of work, since each operation on columns has a fixed
+cost. Credit cuts batches at every step of a chain."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+
+from activebroker.events import JSON, Batch, concat
+
+LARGE_BYTES = 256 << 10  # copying such a batch costs more than joining it saves
+LEAST_ROWS = 128  # that are worth joining
+
+
+def coalesced(items: Sequence[Batch | str]) -> Iterator[Batch | str]:
+    """The same events in the same order."""
+    if len(items) < 2:
+        yield from items
+        return
+    for kind, group in groupby(items, _kind):
+        run = list(group)
+        if kind is None or sum(map(len, run)) < LEAST_ROWS:
+            yield from run
+        else:
+            yield _joined([each for each in run if isinstance(each, Batch)])
+
+
+def _joined(batches: list[Batch]) -> Batch:
+    # The result keeps only the fields that all have, and a very small batch has none.
+    if len(largest := max(batches, key=len)) >= LEAST_ROWS:
+        for each in batches:
+            each._json_rows().fields(largest._json_rows().parsed)
+    return concat(batches)
+
+
+def _kind(item: Batch | str) -> object:
+    """Batches of one kind can be joined without writing text. None for an item that stays."""
+    if isinstance(item, str) or item.type.whole is not JSON or item.nbytes >= LARGE_BYTES:
+        return None
+    return item.supplier, id(item.type), item._json_rows().layout()
