@@ -21,7 +21,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.shared_batch import To
 from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.node.dataplane.plane import Plane
-from activebroker.node.dataplane.stream_sender import Drafts, StreamSender, is_shareable
+from activebroker.node.dataplane.stream_sender import Drafts, Passage, StreamSender, is_shareable
 from activebroker.node.effects import DeliverShared
 from activebroker.protocol.flows import Events, FlowShared, StreamAcknowledged, StreamHead
 from activebroker.protocol.specs import Offset
@@ -43,7 +43,8 @@ class _Receipt:
     at: float
     rows: int
     excepted: list[int] = field(default_factory=list)  # flows
-    passed: list[tuple[int, Outlet, Offset]] = field(default_factory=list)  # flows into folds
+    passed: list[tuple[int, Offset]] = field(default_factory=list)  # flows into folds
+    outlets: list[Outlet] = field(default_factory=list)  # of those folds; see `Draft.owing`
     waits: int = 1  # before it is acknowledged
     holds: int = 1  # on its credit
 
@@ -163,8 +164,9 @@ class StreamReceiver:
                     continue
                 for member in members:
                     drafts.add(member, rows, True, upto, share.nbytes)
-                drafts.passed.append(((fold, None), upto, len(rows), share.nbytes))
-                receipt.passed.append((flow_id, fold.outlet, upto))
+                drafts.passed.append(Passage(fold, None, upto, len(rows), share.nbytes))
+                receipt.passed.append((flow_id, upto))
+                receipt.outlets.append(fold.outlet)
             elif inlet is not None and (
                 (
                     inlet.passing == flow_id
@@ -203,7 +205,7 @@ class StreamReceiver:
 
     def _acknowledge(self, ticket: int) -> None:
         receipt = self.unacknowledged.pop(ticket)
-        for flow, outlet, upto in receipt.passed:
+        for (flow, upto), outlet in zip(receipt.passed, receipt.outlets, strict=True):
             if outlet.ended or not outlet.is_acknowledged(receipt.supplier, upto):
                 receipt.excepted.append(flow)  # a checkpoint waits for its subscribers instead
                 if (stage := self._plane.stages.get(outlet.id)) is not None:

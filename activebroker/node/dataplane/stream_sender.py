@@ -12,6 +12,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, cast
 
+from msgspec import Struct
+
 from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_FLOWS_PER_MESSAGE
 from activebroker.core.names import interned, member_of
 from activebroker.core.streams import supplier_in
@@ -38,6 +40,16 @@ FLOW_BYTES = 16  # of credit, for each flow that a message names
 Origin = tuple[str, int]  # an outlet, after the node from which its rows came; "" if they did not
 
 
+class Passage(Struct, gc=False):
+    """Rows that go past a folded filter."""
+
+    fold: Fold
+    feed: Subscriber | None  # the filter as a subscriber, if its input begins at this node
+    upto: Offset
+    events: int
+    nbytes: int
+
+
 @dataclass(slots=True)
 class Draft:
     """A message of a stream, while it is filled."""
@@ -46,7 +58,10 @@ class Draft:
     to: list[To] = field(default_factory=list)
     members: list[Subscriber] = field(default_factory=list)  # of these flows
     shares: list[Share] = field(default_factory=list)
-    owed: list[tuple[OutFlow, Offset]] = field(default_factory=list)  # acknowledgements
+    # The flows that owe an acknowledgement, and for which offsets. A pair for each flow would live
+    # long enough to start full garbage collections.
+    owing: list[OutFlow] = field(default_factory=list)
+    owed: list[Offset] = field(default_factory=list)
     chunk: Chunk | None = None  # its rows alone, if its members need only some fields
 
 
@@ -56,8 +71,7 @@ class Drafts:
     def __init__(self, chunk: Chunk) -> None:
         self.chunk, self.supplier = chunk, interned(chunk.batch.supplier)
         self.all: list[Draft] = []
-        # The filters that rows go past; each with its subscriber, if its input begins at this node.
-        self.passed: list[tuple[tuple[Fold, Subscriber | None], Offset, int, int]] = []
+        self.passed: list[Passage] = []
         self._open: dict[str, Draft] = {}
         self._end = chunk.upto[1]
 
@@ -92,7 +106,8 @@ class Drafts:
             draft.members.append(route.member)
             draft.shares.append(Share(1, True, rows, nbytes))
             if route.via is not None:
-                passed.append((route.via, upto, len(rows), nbytes))
+                fold, feed = route.via
+                passed.append(Passage(fold, feed, upto, len(rows), nbytes))
         return others
 
     def _begin(self, target: str) -> Draft:
@@ -103,10 +118,11 @@ class Drafts:
     def count(self) -> None:
         """Bring the offsets and counters of the filters and members up to date."""
         supplier, end = self.supplier, self.chunk.upto
-        for (fold, feed), upto, events, nbytes in self.passed:
-            fold.count(supplier, upto, events, nbytes)
-            if feed is not None:
-                feed.count(supplier, upto, events, nbytes)
+        for passage in self.passed:
+            upto, events, nbytes = passage.upto, passage.events, passage.nbytes
+            passage.fold.count(supplier, upto, events, nbytes)
+            if passage.feed is not None:
+                passage.feed.count(supplier, upto, events, nbytes)
         for draft in self.all:
             shares = draft.shares
             if len(shares) < len(draft.members):
@@ -115,11 +131,12 @@ class Drafts:
                 upto = (end[0], end[1] - share.short) if share.short else end
                 member.count(supplier, upto, len(share.rows), share.nbytes)
                 if (member.tracks or member.retains) and member.flow is not None:
-                    draft.owed.append((member.flow, upto))
+                    draft.owing.append(member.flow)
+                    draft.owed.append(upto)
 
 
 Ship = Callable[[Outlet | None, Chunk, Draft, StreamHead], None]
-Owed = tuple[str, list[tuple[OutFlow, Offset]], Callable[[], None] | None]
+Owed = tuple[str, list[OutFlow], list[Offset], Callable[[], None] | None]
 
 
 class StreamSender:
@@ -173,7 +190,7 @@ class StreamSender:
                 elif flow.shared and (certain or not flow.feeds_stage):
                     add(member, rows, certain, upto, nbytes)
                     if member.retains:
-                        retained.append(Excerpt(chunk, rows, certain, upto, nbytes))
+                        retained.append(Excerpt(chunk, tuple(rows), certain, upto, nbytes))
                         outlet.keep(member, supplier, retained[-1])
                     elif group is not None:
                         group.memo = flow.route = Route(flow.target, flow.to, member, None)
@@ -185,7 +202,7 @@ class StreamSender:
                     and not fold.recovers
                     and (below := fold.members(flow.to[0], supplier, chunk)) is not None
                 ):
-                    drafts.passed.append(((fold, member), upto, count, nbytes))
+                    drafts.passed.append(Passage(fold, member, upto, count, nbytes))
                     for subscriber in below:
                         add(subscriber, rows, True, upto, nbytes)
                     if group is not None and len(below) == 1 and (last := below[0].flow):
@@ -236,7 +253,7 @@ class StreamSender:
             number, target = next(self._numbers), draft.target
             nbytes = min(drafts.chunk.nbytes, sum([each.nbytes for each in draft.shares]))
             nbytes += FLOW_BYTES * len(draft.to)
-            self.unacknowledged[target, number] = drafts.supplier, draft.owed, then
+            self.unacknowledged[target, number] = drafts.supplier, draft.owing, draft.owed, then
             self.unpaid[target, number] = origin, nbytes
             self._charge(origin, target, nbytes)
             head = StreamHead(number, origin[1], len(draft.shares), nbytes, urgent)
@@ -258,16 +275,16 @@ class StreamSender:
     def lost(self, peer: str) -> None:
         """A node is gone: each subscriber there owes its own acknowledgements."""
         excepted = {
-            number: [flow.spec.id for flow, _ in owed]
-            for (target, number), (_, owed, _) in self.unacknowledged.items()
+            number: [flow.spec.id for flow in owing]
+            for (target, number), (_, owing, _, _) in self.unacknowledged.items()
             if target == peer
         }
         self.answered(peer, StreamAcknowledged(excepted, [number for _, number in self.unpaid]))
 
     def _acknowledge(self, message: Owed, excepted: set[int]) -> None:
-        (supplier, owed, then), plane = message, self._plane
+        (supplier, owing, owed, then), plane = message, self._plane
         outlets, folds = plane.outlets, plane.stages.folds
-        for flow, upto in owed:
+        for flow, upto in zip(owing, owed, strict=True):
             spec = flow.spec
             if (outlet := outlets.get(id := spec.outlet)) is None:
                 continue

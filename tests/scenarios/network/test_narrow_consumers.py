@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections import Counter
 from itertools import pairwise
 
@@ -9,7 +10,9 @@ import pytest
 from scene_for_tests import Scene, Sink
 
 from activebroker.matching import Interest
+from activebroker.node.dataplane.flow.excerpt import Excerpt
 from activebroker.node.dataplane.folds import Fold
+from activebroker.node.dataplane.stream_sender import StreamSender
 from activebroker.node.effects import SetTimer, Transmit
 from activebroker.node.inputs import FrameArrived, TimerFired
 from activebroker.node.node import Node
@@ -103,6 +106,30 @@ def test_the_messages_timers_and_effects_of_a_tick_do_not_grow(how, count, monke
     assert [sink.traces[-2:] for sink in sinks] == [
         [str(1 + group), str(1 + count + group)] for group in range(count)
     ]
+
+
+@pytest.mark.parametrize("how", ["where", "supplier", "atlanta"])
+def test_unacknowledged_rows_leave_no_objects_to_the_garbage_collector(how, monkeypatch):
+    """Such objects reach the oldest generation, and start full collections."""
+    scene, _, source = crowd(how, 30)
+    monkeypatch.setattr(StreamSender, "answered", lambda *_: None)
+
+    def tracked_after(groups):
+        source.publish(*groups)
+        scene.net.run_for(0.05)
+        gc.collect(0)
+        gc.collect(1)  # collections untrack tuples of plain values
+        found, pending = {}, [host.node.outlets for host in scene.net.alive()]
+        pending += [host.node.inlets for host in scene.net.alive()]
+        while pending:
+            if id(held := pending.pop()) not in found and not callable(held):
+                found[id(held)] = held
+                pending += [held.rows] if isinstance(held, Excerpt) else gc.get_referents(held)
+        return sum(map(gc.is_tracked, found.values()))
+
+    tracked_after(range(30))
+    before, narrow, wide = map(tracked_after, (range(30), [0] * 30, range(30)))
+    assert (wide - narrow) - (narrow - before) < 15
 
 
 @pytest.mark.parametrize("how", ["supplier", "atlanta"])

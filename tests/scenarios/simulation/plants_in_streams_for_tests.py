@@ -63,7 +63,7 @@ def _(original):
 def _(original):
     def answered(self, ticket):
         if (receipt := self.unacknowledged.get(ticket)) is not None:
-            receipt.waits, receipt.passed = 1, []
+            receipt.waits, receipt.passed, receipt.outlets = 1, [], []
         original(self, ticket)
 
     return answered

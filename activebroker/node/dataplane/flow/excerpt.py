@@ -13,7 +13,7 @@ SPARSE = 4  # times the bytes of its excerpts that a batch may keep in memory
 
 class Excerpt(Struct, gc=False):
     whole: Chunk
-    rows: list[int]
+    rows: tuple[int, ...]  # the garbage collector would keep tracking a list
     certain: bool
     upto: Offset
     nbytes: int
@@ -23,8 +23,8 @@ class Excerpt(Struct, gc=False):
         return int(self.whole.batch.seqs[self.rows[0]])
 
     def chunk(self) -> Chunk:
-        batch = self.whole.batch.take(self.rows)
-        return cut_short(taken(self.whole, self.rows, batch, self.certain), self.upto)
+        batch = self.whole.batch.take(rows := list(self.rows))
+        return cut_short(taken(self.whole, rows, batch, self.certain), self.upto)
 
 
 def compact(excerpts: list[Excerpt]) -> None:
@@ -35,4 +35,4 @@ def compact(excerpts: list[Excerpt]) -> None:
     union = taken(whole, rows, whole.batch.take(rows), whole.certain)
     places = {row: place for place, row in enumerate(rows)}
     for each in excerpts:
-        each.whole, each.rows = union, [places[row] for row in each.rows]
+        each.whole, each.rows = union, tuple([places[row] for row in each.rows])
