@@ -22,7 +22,6 @@ import importlib.util
 import sys
 from typing import TYPE_CHECKING
 
-from activebroker.core.imports import collector_paused as _collector_paused
 from activebroker.core.release import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -144,8 +143,7 @@ if not TYPE_CHECKING:  # which would accept any name
         if name == "errors":
             value = importlib.import_module("activebroker.core.errors")
         elif name in _HOMES:
-            with _collector_paused():
-                value = getattr(importlib.import_module(_HOMES[name]), name)
+            value = getattr(importlib.import_module(_HOMES[name]), name)
         elif name.isidentifier() and importlib.util.find_spec(f"{__name__}.{name}"):
             value = importlib.import_module(f"{__name__}.{name}")
         else:

@@ -1,11 +1,9 @@
-"""Shortens the start of a process: names that are imported on first use, and bulk imports."""
+"""Names that a package imports on first use, which shortens the start of a process."""
 
 from __future__ import annotations
 
-import gc
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any
 
@@ -25,16 +23,3 @@ def lazy_exports(
         return namespace[name]
 
     return load, lambda: sorted({*namespace, *homes})
-
-
-@contextmanager
-def collector_paused() -> Iterator[None]:
-    """Suspend garbage collection during imports, which create many objects and little garbage."""
-    was_enabled = gc.isenabled()
-    if was_enabled:
-        gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()

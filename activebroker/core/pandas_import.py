@@ -15,16 +15,13 @@ from typing import Any
 
 import pyarrow as pa
 
-from activebroker.core.imports import collector_paused
-
 _HIDDEN = ContextVar("pandas is hidden", default=False)
 
 
 @cache
 def warm_up() -> None:
     """Let pyarrow import pandas now, and not during a stream or a call."""
-    with collector_paused():
-        pa.array([0])
+    pa.array([0])
 
 
 @cache

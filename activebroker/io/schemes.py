@@ -7,6 +7,7 @@ from functools import cache
 from typing import Any
 
 from activebroker.core.errors import InvalidOption, suggestion
+from activebroker.io import files
 from activebroker.io.sink import Sink
 from activebroker.io.source import Source
 from activebroker.io.url import (
@@ -64,6 +65,8 @@ def _installed(group: str) -> dict[str, Any]:
 
 
 def _class(group: str, scheme: str) -> Any:
+    if scheme == FILE:  # reading all entry points takes as long as a small job
+        return files.FileSource if group == SOURCES else files.FileSink
     if scheme not in _installed(group):
         _installed.cache_clear()  # its package may have been installed since
     if scheme not in (known := _installed(group)):

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from typing import Any, assert_never
 
 from activebroker.core.errors import ProtocolError
-from activebroker.core.imports import collector_paused
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import HEARTBEAT
 from activebroker.directory.recovery.quarantine import Budget
@@ -170,9 +169,8 @@ class Node(Components):
         self.guard = Guard(self.plane, self.peers, self.calls, self.moves, self._receive)
         self.directory = None
         if directory == me.name:
-            with collector_paused():  # clients never need these modules
-                from activebroker.directory.directory import Directory
-                from activebroker.directory.engine.context import Outside
+            from activebroker.directory.directory import Directory  # clients never need it
+            from activebroker.directory.engine.context import Outside
 
             outside = Outside(
                 call=self.calls.call,

@@ -394,6 +394,8 @@ class Runtime:
             self._handle(PeerAbsent(peer))
         for source, head, buffers in arrivals:
             self._take(source, FrameArrived(head, buffers, source))
+        if arrivals:
+            self._supplies.warm_up_for(self._node.plane.outlets.values())
         for peer in self.transport.hung_up():  # after its last frames
             self._handle(PeerHungUp(peer))
         for _ in range(asked):

@@ -29,7 +29,7 @@ def test_only_a_process_that_derives_imports_the_analysis() -> None:
 
 
 PUBLISHER = """
-import gc, sys
+import sys
 import activebroker as ab
 
 sensor = ab.connect(*sys.argv[1:]).channel("readings", ab.Json).supplier()
@@ -37,7 +37,6 @@ for count in (1, 2000):
     for number in range(count):
         sensor.publish({"number": number})
     sensor.flush()
-assert gc.isenabled()
 print(*sys.modules)
 """
 UNNEEDED = {
@@ -64,8 +63,12 @@ def test_a_publisher_imports_no_directory_analysis_parser_or_pandas() -> None:
     broker = ab.serve("atlanta", "tcp://127.0.0.1:*", key := ab.generate_key())
     try:
         with ab.connect(address := broker.transport.address, key) as fabric:
-            fabric.channel("readings", ab.Json).subscribe(lambda event: None)
+            readings = fabric.channel("readings", ab.Json)
+            readings.subscribe(lambda event: None)
             assert not UNNEEDED & set(output_of(PUBLISHER, address, key).split())
+            readings.subscribe(where="number = 1")
+            silent = PUBLISHER.replace("(1, 2000)", "(0,)")
+            assert "pandas" in output_of(silent, address, key).split(), "before the first event"
     finally:
         broker.stop()
 

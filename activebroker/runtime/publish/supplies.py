@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 from activebroker.core.errors import ActiveBrokerError, Closed
 from activebroker.core.pandas_import import warm_up
@@ -18,6 +18,8 @@ from activebroker.node.effects import DrainSupplier, EndSupplier, Legacy, TakeBa
 from activebroker.node.inputs import BacklogTaken, BatchPublished, Input, SupplierDrained
 from activebroker.runtime.publish.batch_size import LONGEST, rows_wanted
 from activebroker.runtime.publish.buffer import PublishBuffer
+
+MOST_WATCHED = 8  # outlets that are checked for predicates in each turn
 
 
 class PartitionBuffer(PublishBuffer):
@@ -90,6 +92,12 @@ class Supplies:
         else:
             buffer.attach(filled)
 
+    def warm_up_for(self, outlets: Collection[Outlet]) -> None:
+        """Let pyarrow import pandas when a predicate arrives, and not later during a burst."""
+        if not self._is_warm and (len(outlets) > MOST_WATCHED or any(map(_selects, outlets))):
+            self._is_warm = True
+            warm_up()
+
     def outlet_of(self, buffer: PublishBuffer) -> int | None:
         """None if the outlet has ended."""
         return next((id for id, each in list(self.buffers.items()) if each is buffer), None)
@@ -101,9 +109,6 @@ class Supplies:
         if outlet is not None and isinstance(buffer, PartitionBuffer):
             yield from buffer.partition.inputs(outlet)
         elif outlet is not None and buffer is not None:
-            if not self._is_warm and _selects(outlet):
-                self._is_warm = True
-                warm_up()  # with the first event, and not when a burst needs columns
             published, began, used = buffer.published, time.monotonic(), time.thread_time()
             until = began + LONGEST
             while outlet.ready and (batch := buffer.take(outlet.room)) is not None:
