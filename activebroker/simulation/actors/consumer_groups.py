@@ -16,6 +16,7 @@ from activebroker.protocol.status import Status
 from activebroker.simulation.actors.group_members import Member
 from activebroker.simulation.checks.consumer_groups import GroupHistory, Row
 from activebroker.simulation.model.filters import All
+from activebroker.simulation.model.job import CHANGES
 from activebroker.simulation.model.machines import is_member, is_orphan, served
 from activebroker.simulation.model.scenario import Step
 from activebroker.simulation.world.host import Host
@@ -132,9 +133,10 @@ class Groups:
 
     def _group(self, log: Channel, number: int) -> Group:
         if (log.name, number) not in self._groups:
+            of_json = self._of_json and log.root.name != CHANGES  # the rows of tables are typed
             name, key, selects = (
                 f"g{number}",
-                KEYS[number % 4] * (not self._of_json),
+                KEYS[number % 4] * (not of_json),
                 number % 3 == 2,
             )
 
@@ -150,7 +152,7 @@ class Groups:
                 self._was_lost,
                 self._manual.__contains__,
             )
-            interest = (JSON_WHERE if self._of_json else WHERE) if selects else EVERYTHING
+            interest = (JSON_WHERE if of_json else WHERE) if selects else EVERYTHING
             self._groups[log.name, number] = Group(log, name, key, interest, history)
         return self._groups[log.name, number]
 

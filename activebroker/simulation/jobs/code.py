@@ -191,9 +191,9 @@ def _function(code: Code, version: int, table: Any) -> Any:
     function = functions.function_of(code.kind, version, *how)
     output: Any = Json if code.json else filters.Reading
     is_plain = code.failure in (None, ValueError) and not (code.awaits or code.projects)
-    if code.json and code.kind == "map" and is_plain:
+    if code.json and code.kind == "map" and is_plain and code.reads in ("", "keys"):
         fails = code.failure is not None and not version
-        function = json_filters.exact_map(version, fails, table, code.reads == "keys")
+        function = json_filters.exact_map(version, fails, table)
     elif code.json:
         function = json_filters.for_records(function, code.kind, code.awaits)
     if code.kind != "model":

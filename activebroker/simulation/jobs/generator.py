@@ -17,6 +17,7 @@ from activebroker.simulation.model.job import (
     ALIGNED,
     FUNCTIONS,
     IN_STEP,
+    JOINS,
     OPERATORS,
     STATELESS,
     Job,
@@ -222,8 +223,10 @@ class _Chain:
             self._give(lambda e: e.kind not in (*ALIGNED, "rules"), pick(PLAIN), fails=True)
         if has(F.SLOW):
             self._give(lambda e: e.kind != "select", "count", slow=True)
+        # A join that may forward dicts refuses `fields=`.
+        whole = (*UNPROJECTED, *JOINS) if has(F.JSON) else UNPROJECTED
         for _ in range(2 * has(F.PROJECTED)):
-            self._give(lambda e: e.kind not in UNPROJECTED, pick(PLAIN), projects=True)
+            self._give(lambda e: e.kind not in whole, pick(PLAIN), projects=True)
         if links[0].place < 2:
             self._add("unsaved")
         rng.shuffle(links)
@@ -247,7 +250,9 @@ class _Chain:
             )
 
         rng, has = self._rng, self._has
-        if has(F.TABLE_KEYS):
+        if has(F.TABLE_KEYS) and has(F.JSON) and rng.random() < 0.7:  # a lookup on columns
+            self._give(lambda e: e.kind == "map", "map", reads="keys")
+        elif has(F.TABLE_KEYS):
             self._give(may_select, spare("select", "count", "map"), reads="keys")
         if has(F.AS_OF):
             self._give(may_read, spare("count", "map"), reads="as of")

@@ -25,7 +25,7 @@ from activebroker.simulation.jobs.filters import (
     first_gate,
     from_record,
 )
-from activebroker.simulation.jobs.functions import BASE, ROWS, delay_of
+from activebroker.simulation.jobs.functions import delay_of
 from activebroker.simulation.model.job import Kind
 
 Record = dict[str, Any]
@@ -199,25 +199,20 @@ _OF_DICTS: dict[type, type] = {
 }
 
 
-def exact_map(version: int, fails: bool, table: Any, selects: bool) -> Any:
-    """The link "map" as `row | {...}`, which runs on columns together with its lookups."""
-    gate, reads = first_gate("map"), table is not None
-
-    def number(key: int) -> Any:
-        return table[key].gate if key in table else 0
+def exact_map(version: int, fails: bool, table: Any) -> Any:
+    """The link "map" as `row | {...}`, which runs on columns together with its lookups. As
+    `Listed` does, it shows a table's versions only by the events that it drops."""
+    gate, selects = first_gate("map"), table is not None
 
     def mapped(row: Record) -> Any:
         if gate + version < row["gate"] <= gate + UNWANTED:
             return None
         if selects and row["group"] not in table:
             return None
-        marks, zero = row["marks"], row["group"] * 0
-        if reads:
-            seen = number(zero) * BASE + number(zero + 1)
-            seen = (seen * BASE + number(zero + 2)) * BASE + number(zero + 3)
-            marks = f"{marks} map{ROWS}|{row['trace']}|-1|{seen}"
-        count = 0 // int(row["gate"] - gate - POISON) if fails else 0
-        return row | {"marks": f"{marks} map|{row['trace']}|{version}|{count}"}
+        if fails and row["gate"] == gate + POISON:
+            return row | {"marks": row["planted"]}
+        group = table[row["group"]].group if selects else row["group"]
+        return row | {"marks": f"{row['marks']} map|{row['trace']}|{version}|0", "group": group}
 
     return mapped
 
