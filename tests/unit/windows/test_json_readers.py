@@ -133,6 +133,7 @@ def selected(predicate, batch):
     return found and (list(found.rows), found.certain)
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize("where", CONDITIONS)
 def test_a_predicate_has_pythons_answer_for_each_row(where):
     predicate = extraction_of(stored(where), JSON, False).predicate
@@ -160,6 +161,7 @@ def iso_time(random, is_odd):
     return "".join(random.choice(each[is_odd and random.random() < 0.3]) for each in parts)
 
 
+@pytest.mark.slow(sample=4, ci=True)
 @pytest.mark.parametrize("options", [{}, {"unit": "ms"}, {"last": LAST_SECOND}])
 def test_times_are_those_of_the_objects(options):
     scale = replace(TimeScale("float"), **options)
