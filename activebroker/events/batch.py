@@ -180,6 +180,8 @@ class Batch:
     def _read_shared(self) -> Reading:
         if self._whole is not None:
             whole, first = self._whole
+            if whole._json is not None and not whole.is_shared:  # its other readers use columns
+                return self.read()
             _, events, unreadable = whole.shared()
             if not unreadable:
                 return self, events[first : first + self.num_rows], []

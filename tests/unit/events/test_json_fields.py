@@ -167,6 +167,13 @@ def test_damaged_columns_from_a_worker_are_refused_or_harmless():
             assert made.take([1, 2]).nbytes < len(data)
 
 
+def test_a_short_slice_of_columns_builds_only_its_own_events():
+    batch = events.json_batch([b'{"a":1}'] * 100, "s", 0, 0)
+    json_fields(batch, [("a",)])
+    assert [event.seq for event in batch.slice(7, 2).shared()[1]] == [7, 8]
+    assert not batch.is_shared
+
+
 def test_a_reader_that_changes_a_value_affects_no_other():
     batch = events.json_batch([b'{"a":[1]}'] * 40, "s", 0, 0)
     field = json_fields(batch, [("a",)])["a",]

@@ -113,6 +113,8 @@ class Filter(Operator):
         self.exact = envelope.exact
         self.stateless = envelope.exact and not envelope.lineage.carries
         self.aligns = self.reorders = envelope.alignment is not None
+        if self.aligns:  # its output follows the watermark, and is too rare to renew the room
+            self.growth = GROWTH
         if self.aligns and envelope.findings and envelope.findings.why_python == "":
             self.has_code = False  # a window of built-in aggregates
         self.commits, self.tables = envelope.commits, envelope.tables
