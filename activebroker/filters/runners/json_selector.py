@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 
 import numpy as np
 
-from activebroker.events import JSON, Batch, EventType
-from activebroker.filters.json_masks import json_mask, json_paths
+from activebroker.events import Batch, EventType
+from activebroker.filters.json_masks import json_mask
 from activebroker.filters.runners.results import RunResult
+from activebroker.filters.shipping.column_obstacles import selecting_predicate
 from activebroker.filters.shipping.signed_envelope import Envelope
-from predicate_extract import Predicate, PredicateFormatError
+from predicate_extract import Predicate
 
 
 @dataclass(frozen=True)
@@ -23,11 +23,8 @@ class JsonSelector:
     @classmethod
     def of(cls, envelope: Envelope, input: EventType) -> JsonSelector | None:
         """None if the filter's code has to see each event."""
-        if input is JSON and envelope.decided and envelope.only_looks and not envelope.stateful:
-            with suppress(PredicateFormatError):  # as of a later release
-                if json_paths(predicate := Predicate.from_json(envelope.predicate)):
-                    return cls(predicate, envelope.on_error == "stop")
-        return None
+        predicate = selecting_predicate(envelope, input)
+        return None if predicate is None else cls(predicate, envelope.on_error == "stop")
 
     def run(
         self, batch: Batch, result: RunResult, code: Callable[[Batch, RunResult], None]

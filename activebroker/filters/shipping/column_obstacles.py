@@ -1,16 +1,27 @@
-"""Says what keeps a filter from running on columns, for `explain`."""
+"""Says what keeps a filter from running on columns."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from activebroker.core.errors import shortened
-from activebroker.events import ANY
+from activebroker.events import ANY, JSON, EventType
 from activebroker.filters.event_time.operator import Inputs
+from activebroker.filters.json_masks import json_paths
 from activebroker.filters.keyed import KeyedFilter
-from activebroker.filters.runners.json_selector import JsonSelector
 from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.transforms.map import FlatMap
-from predicate_extract import Extraction, Reason
+from predicate_extract import Extraction, Predicate, PredicateFormatError, Reason
+
+
+def selecting_predicate(envelope: Envelope, input: EventType) -> Predicate | None:
+    """The predicate of a filter of `Json`, if it can stand for the filter on columns."""
+    if input is JSON and envelope.decided and envelope.only_looks and not envelope.stateful:
+        with suppress(PredicateFormatError):  # as of a later release
+            if json_paths(predicate := Predicate.from_json(envelope.predicate)):
+                return predicate
+    return None
 
 
 def why_python(spec: FilterSpec, inputs: Inputs, found: Extraction, envelope: Envelope) -> str:
@@ -39,7 +50,7 @@ def _obstacle(
     ):
         if applies:
             return why
-    if JsonSelector.of(envelope, inputs[""]):
+    if selecting_predicate(envelope, inputs[""]) is not None:
         return ""
     if found.transform is None and not found.exact:
         return found.why_code or next(iter(found.reasons), "its predicate is not exact")
