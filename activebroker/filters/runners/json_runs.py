@@ -10,6 +10,9 @@ from activebroker.events import JSON, Batch, concat
 
 LARGE_BYTES = 256 << 10  # copying such a batch costs more than joining it saves
 LEAST_ROWS = 128  # that are worth joining
+# Batches that are joined however short. Each hop cuts batches, and on a starved machine their
+# fixed costs would fill the time of a piece, so that pieces could never grow.
+SEVERAL = 3
 
 
 def coalesced(items: Sequence[Batch | str]) -> Iterator[Batch | str]:
@@ -19,7 +22,7 @@ def coalesced(items: Sequence[Batch | str]) -> Iterator[Batch | str]:
         return
     for kind, group in groupby(items, _kind):
         run = list(group)
-        if kind is None or sum(map(len, run)) < LEAST_ROWS:
+        if kind is None or (len(run) < SEVERAL and sum(map(len, run)) < LEAST_ROWS):
             yield from run
         else:
             yield _joined([each for each in run if isinstance(each, Batch)])

@@ -13,6 +13,7 @@ from activebroker.events import JSON, concat, dump, load
 from activebroker.events.columns import json_rows
 from activebroker.events.columns.json_text import dumps, is_json
 from activebroker.events.json_fields import MISSING, UNREADABLE, json_batch, json_fields, misfits
+from activebroker.filters.runners.json_runs import coalesced
 from activebroker.io.driver.numbered import Numbered
 from activebroker.io.source import Records
 from activebroker.records import JsonLines, JsonMessages
@@ -172,6 +173,11 @@ def test_a_short_slice_of_columns_builds_only_its_own_events():
     json_fields(batch, [("a",)])
     assert [event.seq for event in batch.slice(7, 2).shared()[1]] == [7, 8]
     assert not batch.is_shared
+
+
+def test_the_fragments_of_a_piece_become_one_batch():
+    batch = events.json_batch([b'{"a":1}'] * 6, "s", 0, 0)
+    assert list(coalesced([*(batch.slice(n, 2) for n in (0, 2, 4)), "s"])) == [batch, "s"]
 
 
 def test_a_reader_that_changes_a_value_affects_no_other():
