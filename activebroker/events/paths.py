@@ -141,9 +141,9 @@ class ComputedField(str):
         raise NotImplementedError
 
 
-def has_json_columns(batch: Batch) -> bool:
-    """Whether a batch is of `Json`, and large enough to be read by columns."""
-    return batch.type.whole is JSON and batch.num_rows >= batches.LEAST_JSON_ROWS
+def has_json_columns(batch: Batch, cost: int = 1) -> bool:
+    """Whether a batch is of `Json`, and large enough for column operations of this fixed `cost`."""
+    return batch.type.whole is JSON and batch.num_rows >= cost * batches.LEAST_JSON_ROWS
 
 
 def path_of(type_: EventType, name: str, user: str = "The filter") -> FieldPath:

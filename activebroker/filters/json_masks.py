@@ -41,7 +41,8 @@ from predicate_extract.backends.compiled import compiled
 from predicate_extract.backends.truth import Outcome, Unfaithful
 
 MOST_PATHS = 16  # of a predicate; with more, a dict for each row is cheaper
-ROWS_PER_CONDITION = 16  # that cost as much one by one as a condition does on columns
+# The fixed costs of parsing and of a condition, in units of `LEAST_JSON_ROWS` rows in Python.
+PARSING_COST, CONDITION_COST = 5, 3
 _RAISED = 2  # beside False and True
 
 
@@ -60,10 +61,10 @@ class _Test(NamedTuple):
 def json_mask(batch: Batch, predicate: Predicate) -> Mask | None:
     """Where a predicate is true, and where it raises or a row cannot be decoded. None if the batch
     is small or not of `Json`, or if the predicate reads more than fields with constant names."""
-    if not has_json_columns(batch):
+    if not is_worth_masks(batch):
         return None
     tests = _tests(predicate)
-    if tests is None or len(batch) < ROWS_PER_CONDITION * (len(tests) - 1):
+    if tests is None or not is_worth_masks(batch, len(tests)):
         return None
     fields = json_fields(batch, [(), *json_paths(predicate)])
     found, unreadable = _JsonMasks(batch, fields, tests).of(predicate), fields[()].unreadable
@@ -71,6 +72,11 @@ def json_mask(batch: Batch, predicate: Predicate) -> Mask | None:
         return found
     raised = unreadable if found.raised is None else unreadable | found.raised
     return Mask(found.true & ~unreadable, raised)
+
+
+def is_worth_masks(batch: Batch, conditions: int = 1) -> bool:
+    """Whether a batch is of `Json`, and so large that so many conditions are cheaper on columns."""
+    return has_json_columns(batch, PARSING_COST + CONDITION_COST * conditions)
 
 
 def json_paths(predicate: Predicate) -> list[Path]:

@@ -12,10 +12,9 @@ from msgspec import Struct
 
 from activebroker.events import Batch
 from activebroker.events.json_fields import json_fields
-from activebroker.events.paths import has_json_columns
 from activebroker.events.slices import SHORT
 from activebroker.events.small_batch import FEW, TICK, SmallBatch
-from activebroker.filters.json_masks import MOST_PATHS, ROWS_PER_CONDITION, json_mask, json_paths
+from activebroker.filters.json_masks import MOST_PATHS, is_worth_masks, json_mask, json_paths
 from activebroker.matching.operands import Columns, Objects, documents, has_documents, lists_of
 from activebroker.matching.runs import Ints
 from activebroker.matching.sieve.sieve import ENOUGH, Sieve, weight
@@ -227,8 +226,7 @@ class Index(Generic[K]):
 
     def _of_json(self, batch: Batch) -> Split[K] | None:
         """Ask a few predicates in turn on the columns of `Json`; None if the tree is needed."""
-        few = min(IN_TURN, len(batch) // (4 * ROWS_PER_CONDITION))
-        if len(self._predicates) > few or not has_json_columns(batch):
+        if (count := len(self._predicates)) > IN_TURN or not is_worth_masks(batch, count):
             return None
         paths = list(map(json_paths, self._predicates.values()))
         if not all(paths) or len(distinct := set(chain(*paths))) > MOST_PATHS:

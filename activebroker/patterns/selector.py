@@ -21,14 +21,14 @@ import pyarrow as pa
 from activebroker.events import ANY, Batch, concat
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.json_fields import json_fields
-from activebroker.events.paths import FieldPath, has_json_columns, path_of
+from activebroker.events.paths import FieldPath, path_of
 from activebroker.events.small_batch import Ints, SmallBatch
 from activebroker.filters.event_time.key_function import KeyFunction
 from activebroker.filters.event_time.operator import Context, Operator, key_function_of
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.filter import truth
-from activebroker.filters.json_masks import json_mask, json_paths
+from activebroker.filters.json_masks import is_worth_masks, json_mask, json_paths
 from activebroker.filters.key_selector import PLAIN_KEYS, normal
 from activebroker.matching.operands import Columns
 from activebroker.patterns.analysis import Tests
@@ -196,7 +196,7 @@ def _on_columns(
     batch: Batch, own: list[_Condition]
 ) -> tuple[Ints, list[tuple[_Condition, Bools | None]]]:
     """The conditions that each row may satisfy; and where Python decides one (None: all rows)."""
-    if is_json := has_json_columns(batch):  # parsed in one pass
+    if is_json := is_worth_masks(batch, len(own)):  # parsed in one pass
         json_fields(batch, {path for each in own for path in json_paths(each.predicate)})
     elif batch.type.untyped or isinstance(batch, SmallBatch):
         every = np.full(len(batch), sum(each.bit for each in own), np.int64)

@@ -23,7 +23,7 @@ from activebroker.filters.aligned.waiting import TIMELESS, Run
 from activebroker.filters.event_time.absent_fields import AbsentFields
 from activebroker.filters.event_time.ordered import Ordered, Verdicts
 from activebroker.filters.event_time.timescale import Time, values_of
-from activebroker.filters.json_masks import json_paths
+from activebroker.filters.json_masks import is_worth_masks, json_paths
 from activebroker.filters.runners.fast_paths import sketch_of
 from activebroker.filters.runners.late_events import LateEvents
 from activebroker.filters.runners.migration import Migration
@@ -62,7 +62,8 @@ class OperatorRunner(AlignedRunner):
         if has_json_columns(batch):
             names = self.timing.fields[parent], *operator_of(self.payload)._named_fields(parent)
             fields = (path_of(batch.type, name) for name in names if name is not None)
-            json_fields(batch, {*self._tested, *(p for field in fields for p in field.json_paths)})
+            tested = self._tested if is_worth_masks(batch) else ()
+            json_fields(batch, {*tested, *(p for field in fields for p in field.json_paths)})
 
     @cached_property
     def _tested(self) -> list[Path]:

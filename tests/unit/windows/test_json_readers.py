@@ -92,6 +92,12 @@ def texts_of(seed):
     return texts
 
 
+@pytest.fixture(autouse=True)
+def masks_for_small_batches(monkeypatch):
+    monkeypatch.setattr("activebroker.filters.json_masks.PARSING_COST", 1)
+    monkeypatch.setattr("activebroker.filters.json_masks.CONDITION_COST", 0)
+
+
 @contextmanager
 def row_by_row():
     with pytest.MonkeyPatch.context() as patch:
