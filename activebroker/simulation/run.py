@@ -13,8 +13,8 @@ from functools import partial
 from activebroker.directory.engine import bursts
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
 from activebroker.events import batch
-from activebroker.filters import key_selector
-from activebroker.filters.runners import map_runs
+from activebroker.filters import json_masks, key_selector
+from activebroker.filters.runners import keyed_runner, map_runs
 from activebroker.filters.runners.transformer import Transformer
 from activebroker.filters.shipping import each as each_rule
 from activebroker.io.driver import partition
@@ -57,7 +57,7 @@ from activebroker.simulation.model.scenario import (
 )
 from activebroker.simulation.world.users import Users
 from activebroker.simulation.world.world import Over, Stuck, World
-from activebroker.windows import keys
+from activebroker.windows import engine, keys
 from predicate_extract.backends import values
 
 DEEPEST = 5  # channels of which each is derived from the one before
@@ -129,7 +129,9 @@ JSON_THRESHOLDS: list[tuple[object, str]] = [
     (json_blocks, "LEAST_SEARCHED"),
     (map_runs, "LEAST_ROWS"),
     (key_selector, "MANY"),
+    (keyed_runner, "LEAST_ROWS"),
     (keys, "FEW"),
+    (engine, "FOLDED"),
     (values, "MANY"),
 ]
 
@@ -142,6 +144,7 @@ def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
         low[key_set, "MOST_LISTED"] = 2
     if scenario.job and scenario.job.json:
         low |= dict.fromkeys(JSON_THRESHOLDS, 1 + scenario.seed % 3)
+        low[json_masks, "PARSING_COST"], low[json_masks, "CONDITION_COST"] = 1, 0
     if scenario.options.set_cost:
         for module, most in ((each_rule, 1), (interest, 0), (bursts, 1), (partition, 1)):
             low[module, "MAX_PUSHED_PREDICATES"] = most
