@@ -30,6 +30,10 @@ def delay_of(reading: Reading) -> float:
     return (0.0, 0.002, 0.01, 0.13, 0.001)[reading.n % 5]
 
 
+async def pause_for(reading: Reading) -> None:
+    await asyncio.sleep(delay_of(reading))
+
+
 def group_of(reading: Reading) -> int:
     return reading.group
 

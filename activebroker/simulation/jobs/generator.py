@@ -273,6 +273,8 @@ class _Chain:
 
     def _give(self, suits: Callable[[Link], bool], otherwise: Kind, **settings: Any) -> None:
         changed = [(n, replace(e, **settings)) for n, e in enumerate(self._links) if suits(e)]
+        if self._has(F.JSON):  # untyped partial results are merged at one broker
+            changed = [(n, e) for n, e in changed if not (e.partial and e.groups)]
         if allowed := [(n, e) for n, e in changed if e.kind != "log" and combine(*e.properties)]:
             place, link = self._rng.choice(allowed)
             self._links[place] = link

@@ -6,7 +6,6 @@ readings. The other classes run unchanged, between `Decoded` and `Encoded`.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pyarrow as pa
@@ -25,7 +24,6 @@ from activebroker.simulation.jobs.filters import (
     first_gate,
     from_record,
 )
-from activebroker.simulation.jobs.functions import delay_of
 from activebroker.simulation.model.job import Kind
 
 Record = dict[str, Any]
@@ -80,7 +78,7 @@ class Awaiting(Select):
         gate = event.content["gate"]
         if gate <= self.gate + self.version or gate > self.gate + UNWANTED:
             super().enqueue(event)
-            await asyncio.sleep(delay_of(from_record(event.content)))
+            await functions.pause_for(from_record(event.content))
 
 
 class Even(filters.Select):

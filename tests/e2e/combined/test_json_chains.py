@@ -82,6 +82,10 @@ class Chain:
                 parent.derive(self.built(step), at=at, name=f"step{index}", keep=True)
             )
         self.readers = [(len(self.steps) - 1, Reader(self.channels[-1]))]
+        # An inexact condition does not run, and so cannot fail, on events that nobody wants.
+        for index, step in enumerate(self.steps[:-1]):
+            if getattr(step, "kind", "") == "derive" and not self.channels[index].extraction.exact:
+                self.subscribe(index)
         self.sink = self.channels[-1].add_sink(folder / "out.jsonl", at=PLACES[0], shared=True)
         (folder / "in.jsonl").touch()
         options = {
