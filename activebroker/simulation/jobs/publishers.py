@@ -23,8 +23,8 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import CAUSAL, DIRECT, ConnectorSpec, Ordering
-from activebroker.records import Block, JsonMessages
-from activebroker.records.block import BadRecord
+from activebroker.records.block import BadRecord, Block
+from activebroker.records.json_blocks import JsonMessages
 from activebroker.records.tables import Mappings
 from activebroker.simulation.durable.members import GUEST
 from activebroker.simulation.features import Feature
