@@ -11,6 +11,7 @@ from predicate_extract.algebra.projection import Path
 
 MOST_PATHS = 16
 LEAST_SHARE = 0.25  # of the records; for fewer, a second pass costs less than a column of all
+MANY_ROWS = 1024  # in one pass; at first the source is too far ahead for a share to tell
 
 
 class LaterReads:
@@ -26,5 +27,5 @@ class LaterReads:
         for path in filter(None, paths):
             if path not in self.paths and (path in self._rows or len(self._rows) < MOST_PATHS):
                 self._rows[path] = total = self._rows.get(path, 0) + rows
-                if total >= LEAST_SHARE * self.records:
+                if rows >= MANY_ROWS or total >= LEAST_SHARE * self.records:
                     self.paths += (path,)

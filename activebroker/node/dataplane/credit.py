@@ -22,13 +22,22 @@ def return_credit(plane: Plane, stage: Stage) -> None:
     flows, nbytes = stage.inbox.take_consumed()
     for flow in flows:
         give_back(plane, flow, stage.window if flow.elastic else math.inf)
-    for flow in stage.calls.flows:  # the first credit is too little to begin all calls
+    # The first credit is too little to begin all calls.
+    for flow in stage.calls.flows or _chained(plane, stage):
         if flow.id in stage.inlet.flows and (credit := flow.widen(stage.window)):
             plane.tell(
                 flow.source, CreditReturned(flow.id, flow.outlet, credit, flow.window // STEPS)
             )
     if nbytes:
         advance(plane, stage.inlet, nbytes)
+
+
+def _chained(plane: Plane, stage: Stage) -> list[InFlow]:
+    """A stage's only flow, if that is in use and begins at this node. Its window grows at once:
+    otherwise more room would travel up a chain by only one step for each piece of work."""
+    flows = stage.inlet.flows.values() if len(stage.inlet.flows) == 1 else ()
+    here = plane.context.here
+    return [f for f in flows if f.elastic and f.source == here and f.returned_at > -math.inf]
 
 
 def give_back(plane: Plane, flow: InFlow, window: float = math.inf) -> None:

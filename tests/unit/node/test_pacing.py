@@ -42,6 +42,13 @@ def test_pieces_grow_again_when_a_sinks_fixed_time_has_risen():
     assert seconds_of_pieces(1e-5, 1.0, pace, pieces=20)[-1] > 3.0
 
 
+def test_one_short_piece_does_not_shrink_the_next():
+    pace = Pace(has_fixed_time=False)
+    pace.measure(1000, 100_000, 0, 0.001)
+    pace.measure(1, 100, 0, 0.00001)
+    assert pace.limit(room=128) >= 100_000
+
+
 def test_a_piece_is_as_large_as_its_output_has_room():
     pace = Pace(has_fixed_time=False)
     pace.measure(100, 10_000, 1000, 0.001)

@@ -112,6 +112,8 @@ class FlowControl:
         has_slowed = 0 < STEPS * batch_bytes < flow.batch_bytes
         flow.paced, flow.batch_bytes = flow.credit <= 0, batch_bytes or flow.batch_bytes
         flow.credit += nbytes
+        if flow.elastic and len(self.flows) == 1:  # no other subscriber can be slower
+            self.room = max(self.room, batch_bytes)
         flow.overdrawn = flow.overdrawn and flow.credit <= 0
         self._send_waiting(flow, everything=has_slowed and not flow.spec.resumes)
 

@@ -28,7 +28,7 @@ class Pace:
         self._for_byte = 0.0  # and those beyond it
         self._limit = 1.0  # bytes
         self._taken = self._made = 0.0  # bytes, of which each piece with output forgets half
-        self._last = 0  # bytes of the last piece
+        self._last = 0  # bytes of the last pieces
         self._silent = 0  # bytes taken since the last output
 
     def limit(self, room: float) -> float:
@@ -47,7 +47,8 @@ class Pace:
         self.is_known = True
         kept = 0.5 if made else 1.0
         self._taken, self._made = kept * (self._taken + taken), kept * (self._made + made)
-        self._last, self._silent = taken, 0 if made else self._silent + taken
+        self._last = max(taken, self._last // 2)  # a piece is also small if little was waiting
+        self._silent = 0 if made else self._silent + taken
         if self.has_fixed_time and (events == 1 or seconds < self._fixed):
             self._fixed = seconds
         fixed = self._fixed
