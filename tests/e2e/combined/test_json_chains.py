@@ -272,6 +272,7 @@ def test_a_batch_that_passes_from_step_to_step_equals_plain_python(seed, tmp_pat
     for index, step in enumerate(s for s in Author(draw).chain() if not isinstance(s, Window)):
         result = run_step(built(step, tmp_path / f"step{index}.py", tables), batches)
         batches, (rows, letters) = result.batches, outcome(step, rows)
+        print(f"# {len(result.failures)} failures, such as {result.failures[:1]}")
         outputs.append((index, result, rows, letters))
     for index, result, rows, letters in outputs:  # only now, since reading a batch fills its caches
         events = [event for batch in result.batches for event in batch.events()]
