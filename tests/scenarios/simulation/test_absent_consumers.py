@@ -76,7 +76,9 @@ def _(original):
 
 @PLANTS.add("a gap is reported one event short", bookmarks, "_beyond")
 def _(original):
-    return lambda had, upto: original(had, {name: (a, b - 1) for name, (a, b) in upto.items()})
+    return lambda channel, had, upto: original(
+        channel, had, {name: (a, b - 1) for name, (a, b) in upto.items()}
+    )
 
 
 @pytest.mark.parametrize("name", PLANTS)
