@@ -79,7 +79,7 @@ class BatchValues(Values):
             return super().of(term)
         if self.json is not None and (access := access_of(term)) is not None:
             if not access.path:
-                return self.json.take(self.rows)._contents()
+                return self.json.take(np.asarray(self.rows, np.int64))._contents()
             return access.read(self._at(access.path), self)
         match term:
             case Predicate():

@@ -140,9 +140,9 @@ class CheckpointFiles:
             for n, e in new.state.items()
         }
         blocks = {name: old.blocks.get(name) or put(block(name)) for name in blocks_of(new.state)}
-        code, offsets = put(encoded(savepoint.envelope)), ({**new.inputs}, {**new.outputs})
+        code, inputs, outputs = put(encoded(savepoint.envelope)), {**new.inputs}, {**new.outputs}
         notes = new.failures, savepoint.replayed, savepoint.unsaved or UNSET
-        head = _Head(code, state, *offsets, blocks, earlier, saved, *notes)
+        head = _Head(code, state, inputs, outputs, blocks, earlier, saved, *notes)
         if head != old:  # an idle hook asks for a checkpoint, whatever it has done
             self._blobs.save(key, encoded(head))
             self._heads[key] = head

@@ -117,7 +117,7 @@ class Stage(Assembly):
         if state is StageState.HOLDING:
             return None
         self.order.save()
-        return scheduler.start() or self._checkpoint() or self._take(beside)
+        return scheduler.start() or self._change(beside) or self._checkpoint() or self._take(beside)
 
     def idle(self) -> Effect | None:
         """It is time for the idle hook, unless something has arrived since the timer was set."""
@@ -154,6 +154,14 @@ class Stage(Assembly):
         if head is not None and (isinstance(head, Mark) or self.operator.passes(head)):
             return False
         return self.output.gathers(head is not None or self.order.standing.more)
+
+    def _change(self, beside: Collection[str]) -> Effect | None:
+        """Start a due change before a due checkpoint. A change waits for the checkpoint under way,
+        and if subscribers acknowledge slowly, each one ends with the next one due."""
+        if (change := self.changer.change) is None or change.envelope is None:
+            return None
+        is_free = self.scheduler.allows(Task.EVENTS) and not self.order.due
+        return self.changer.start(beside) if is_free and self.checkpointer.due else None
 
     def _checkpoint(self) -> SnapshotStage | None:
         """Take a checkpoint, if one is due."""
