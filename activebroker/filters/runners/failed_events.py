@@ -14,7 +14,8 @@ Row = tuple[Batch, int]
 
 def failed_rows(failures: Sequence[Failure], items: Sequence[Batch | str]) -> list[Row | None]:
     """For each failure its event. None for a hook, for an event that the filter had kept from
-    earlier work, and for a second failure on one event. This may run the code of users."""
+    earlier work, for a second failure on one event, and if the failure fits different events.
+    This may run the code of users."""
     return _by_header(failures, items) or _by_content(failures, items)
 
 
@@ -36,6 +37,11 @@ def _by_header(failures: Sequence[Failure], items: Sequence[Batch | str]) -> lis
     return found
 
 
+def _differ(rows: Sequence[Row]) -> bool:
+    first, *others = (batch.slice(row, 1) for batch, row in rows)
+    return any(other != first for other in others)
+
+
 def _by_content(failures: Sequence[Failure], items: Sequence[Batch | str]) -> list[Row | None]:
     wanted = {(each.supplier, each.seq) for each in failures}
     suppliers = {supplier for supplier, _ in wanted}
@@ -46,6 +52,7 @@ def _by_content(failures: Sequence[Failure], items: Sequence[Batch | str]) -> li
                 if (batch.supplier, seq) in wanted:
                     given.setdefault((batch.supplier, seq), []).append((batch, row))
     counts = Counter((each.filter, each.supplier, each.seq) for each in failures)
+    shown = Counter((each.filter, each.supplier, each.seq, each.content) for each in failures)
     left: dict[tuple[str, str, int], dict[str, list[Row]]] = {}
     found: list[Row | None] = []
     for each in failures:
@@ -56,6 +63,10 @@ def _by_content(failures: Sequence[Failure], items: Sequence[Batch | str]) -> li
             left[key] = {}
             for one in reversed(rows):
                 left[key].setdefault(sketch_of(*one) if by_content else "", []).append(one)
+            for content, candidates in left[key].items() if by_content else ():
+                # A replay of the wrong one would repeat its result.
+                if 0 < shown[*key, content] < len(candidates) and _differ(candidates):
+                    candidates.clear()
         alike = left[key].get(each.content if by_content else "")
         found.append(alike.pop() if alike else None)
     return found

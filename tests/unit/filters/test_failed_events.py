@@ -1,0 +1,26 @@
+"""A dead letter never has another event than the one that has failed."""
+
+import pytest
+
+from activebroker.events import JSON, Event, build_batch, sketch
+from activebroker.filters.runners.failed_events import failed_rows
+from activebroker.filters.runners.results import Failure
+
+WIDE = {f"a{number}": number for number in range(30)}  # its sketch leaves out the later keys
+
+
+@pytest.mark.parametrize(
+    ("shared", "values", "failing", "expected"),
+    [
+        ({}, [1, 0, 2], [1], [1]),
+        (WIDE, [1, 0, 2], [1], [None]),
+        (WIDE, [1, 0, 2], [1, 2], [None, None]),
+        (WIDE, [0, 0, 0], [1], [0]),
+        (WIDE, [1, 0, 2], [0, 1, 2], [0, 1, 2]),
+    ],
+)
+def test_the_items_of_one_event_are_not_confused(shared, values, failing, expected):
+    contents = [shared | {"n": value} for value in values]
+    batch = build_batch(JSON, [Event(content, JSON.name, "till", 7, 0) for content in contents])
+    failures = [Failure("c", "f", "till", 7, "", "", sketch(contents[row])) for row in failing]
+    assert [found and found[1] for found in failed_rows(failures, [batch])] == expected
