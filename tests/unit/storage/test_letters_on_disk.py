@@ -44,8 +44,11 @@ def test_they_outlast_a_restart_and_are_replayed_once(tmp_path, small_memory):
         copies = deploy_badly(fabric, 15, 150, 15, 120, 10)
         assert copies.errors.discard([1, 101, 309]) == 3
         copies.upgrade(ab.Map(lambda order: {"n": order["cents"] // (order["cents"] % 2)}))
-        assert copies.errors.replay([200]) == 1
-        assert copies.errors.replay() == 154
+        odd = [199, *(n for n in range(1, 310, 2) if n != 199)]
+        with copies.subscribe(timeout=30) as events:
+            assert copies.errors.replay([200]) == 1
+            assert copies.errors.replay() == 154
+            assert [e.content["n"] for _, e in zip(odd, events, strict=False)] == odd
     assert len(stored(tmp_path)[0].of("letter", "copies")) <= 20
     left = [n for n in range(0, 310, 2) if n not in (0, 100, 308)]
     with ab.Fabric(brokers=["a"], data=tmp_path) as fabric:
