@@ -107,6 +107,7 @@ class Bench:
         runs: dict[tuple[str, str], list[tuple[float, float]]] = {}
         for job in options.jobs * options.rounds:
             for engine in sorted(engines, key=lambda engine: engine != "loop"):
+                print(f"{job}: {engine}", file=sys.stderr, flush=True)
                 runs.setdefault((job, engine), []).append(self.measure(engine, job, shape))
         what = f"{options.events:,} {shape} records from {'Kafka' if self.kafka else 'a file'}"
         for index, title in (1, f"CPU µs for each of {what}"), (0, "Start-up, CPU s"):
