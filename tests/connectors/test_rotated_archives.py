@@ -7,6 +7,7 @@ import lzma
 import os
 import random
 import shutil
+import zipfile
 from itertools import count
 from pathlib import Path
 
@@ -144,6 +145,60 @@ def test_an_unreadable_archive_is_reported_and_stops_nothing(tmp_path, name, cap
             assert reading.settle() == [n]
     (warning,) = caplog.messages
     assert f"{name}' is not read" in warning
+
+
+def zipped(path, name):
+    with zipfile.ZipFile(to := path.parent / name, "w", zipfile.ZIP_DEFLATED) as packed:
+        packed.writestr(path.name, path.read_bytes())
+    write(to, b"")
+    path.unlink()
+
+
+def gaps(reading):
+    return sum(each.missed for each in reading.records)
+
+
+@pytest.mark.parametrize("followed", ["app.log", "app.log*", ""])
+@pytest.mark.parametrize("name", ["app.log.{}.zip", "app-2026-01-0{}.log.zip"])
+def test_a_zip_archive_is_a_gap_unless_it_was_read(tmp_path, followed, name):
+    write(path := tmp_path / "app.log", lines(1))
+    with Reading(tmp_path / followed, follow=True) as reading:
+        assert reading.settle() == [1]
+        write(path, lines(2))
+        zipped(path, name.format(1))
+        write(path, lines(3))
+        assert (reading.settle(), gaps(reading)) == ([2, 3], 0)
+        zipped(path, name.format(2))
+        write(path, lines(4))
+        zipped(path, name.format(3))
+        write(path, lines(5))
+        assert (reading.settle(), gaps(reading)) == ([5], 1)
+    with Reading(tmp_path / followed, reading.positions, follow=True) as reading:
+        assert (reading.settle(), gaps(reading)) == ([], 0)
+
+
+def test_a_zip_archive_that_is_being_written_is_awaited(tmp_path):
+    write(path := tmp_path / "app.log", lines(1))
+    with Reading(path, follow=True) as reading:
+        assert reading.settle() == [1]
+        old = path.rename(tmp_path / "app.tmp")
+        os.utime(old)
+        (tmp_path / "app.log.1.zip").write_bytes(b"PK\x03\x04")
+        write(path, lines(2))
+        for _ in range(9):
+            reading.source._feed._next_look = 0
+            reading.step()
+        zipped(old, "app.log.1.zip")
+        assert (reading.settle(), gaps(reading)) == ([2], 0)
+
+
+@pytest.mark.parametrize(("followed", "count"), [("app.log", 0), ("app.log*", 1)])
+def test_an_earlier_zip_archive_is_a_gap_if_it_is_asked_for(tmp_path, followed, count):
+    write(path := tmp_path / "app.log", lines(1))
+    zipped(path, "app.log.1.zip")
+    write(path, lines(2))
+    with Reading(tmp_path / followed, follow=True) as reading:
+        assert (reading.settle(), gaps(reading)) == ([2], count)
 
 
 @pytest.mark.parametrize("suffix", [".xz", ".bz2"])

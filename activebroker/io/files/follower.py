@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.io.files import positions
+from activebroker.io.files.foreign_archives import has_unread
 from activebroker.io.files.formats import PACKED
 from activebroker.io.files.identity import (
     ends_mid_line,
@@ -44,7 +45,7 @@ from activebroker.io.files.reader import (
     Reader,
     Replaced,
 )
-from activebroker.io.files.rotation import View, age, likely_original, original
+from activebroker.io.files.rotation import Files, View, age, family, likely_original, original
 from activebroker.io.files.text_reader import head_of
 from activebroker.io.files.tracks import File, Track
 from activebroker.io.source import Position, Records
@@ -277,6 +278,12 @@ class Follower(Feed):
 
     def _leave(self, track: Track, view: View, to: File | None) -> None:
         file, missed = track.current, True
+        # Some archivers keep only the seconds of a file's time.
+        since = track.files[-1].cursor.mtime // 10**9 * 10**9
+        archives = {} if to in track.files else view.foreign(track.path)
+        archives = {name: seen for name, seen in archives.items() if seen.st_mtime_ns >= since}
+        if (is_archived := self._has_unread(archives)) is None:
+            return  # the next look decides
         if to is not None and to not in track.files and _is_blind(track, view):
             log.warning(
                 "%r was truncated, removed or moved away while the source was stopped or waited "
@@ -293,7 +300,7 @@ class Follower(Feed):
                 file.cursor.offset,
             )
         else:
-            missed = False
+            missed = is_archived
         if to is None:
             for each in self._tracks.pop(track.partition).files:
                 self._forget(each)
@@ -313,6 +320,20 @@ class Follower(Feed):
         self._notices.append(
             Records(*given, urgent=True, missed=missed, numbering="changed" if missed else "chosen")
         )
+
+    def _has_unread(self, archives: Files) -> bool | None:
+        if not archives:
+            return False
+        read = [file.cursor for track in self._tracks.values() for file in track.files]
+        return has_unread(self._listing.root, archives, [*read, *self._memory.lost])
+
+    def _begins_late(self, path: str, view: View) -> bool:
+        """Whether a new log has rotations that are asked for, and cannot be read."""
+        if not view.files.keys() & view.foreign(path).keys():
+            return False
+        known = [each.path for each in self._tracks.values()]
+        known += [named(each.name) for each in self._memory.lost]
+        return family(path) not in map(family, known)  # else `_leave` judges them
 
     def _inherit(self, earlier: Cursor, file: File) -> None:
         """The writer of a CSV file may not repeat its header after a rotation."""
@@ -366,7 +387,8 @@ class Follower(Feed):
         for path, file in new.items():
             place = view.root / named(file.cursor.name)
             if not any(is_file_of(place, each, by_head=True) for each in moved):
-                self._add(path, [*self._passed(path, view), file])
+                files = [*self._passed(path, view), file]
+                self._add(path, files, missed=self._begins_late(path, view))
 
     def _passed(self, path: str, view: View) -> list[File]:
         """The rotated files that are not asked for: they must not look new once compressed."""
@@ -375,7 +397,9 @@ class Follower(Feed):
         cursors = (passed_cursor(view.root / name, stored(name)) for name in plain)
         return [File(each) for each in cursors if each is not None]
 
-    def _add(self, path: str, files: list[File], is_retired: bool = False) -> None:
+    def _add(
+        self, path: str, files: list[File], is_retired: bool = False, missed: bool = False
+    ) -> None:
         """The partition of a retired file ends at once, to hold no watermark. Its position stays,
         and it begins again if the file grows."""
         # A name may come again after it was forgotten, with numbers that begin again.
@@ -393,7 +417,14 @@ class Follower(Feed):
         self._tracks[partition] = track
         given = track.partition, NO_RECORDS, track.position(), track.seq
         self._notices.append(
-            Records(*given, last=is_retired, urgent=True, retired=is_retired, barrier=is_only)
+            Records(
+                *given,
+                last=is_retired,
+                urgent=True,
+                retired=is_retired,
+                barrier=is_only,
+                missed=missed,
+            )
         )
 
 

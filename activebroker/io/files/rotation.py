@@ -24,6 +24,7 @@ _LIKELY = [  # forms that other files have too
     re.compile(rf"(.*(?:log|messages|secure|cron))(?:\.|-(?={_DATE}))([0-9][-0-9_]*)()", re.DOTALL),
 ]
 _COUNT = re.compile(r"0|[1-9][0-9]{0,2}")  # `split` numbers its parts 00, 01
+_FOREIGN = re.compile(r"\.(zip|7z|lz[4o]?|lzma|z|br)$", re.IGNORECASE)  # unreadable archives
 _DIGITS = re.compile(r"[0-9]+")
 Files = dict[str, os.stat_result]
 Age = tuple[int, int, str]
@@ -37,6 +38,7 @@ class View:
         self._families: dict[str, dict[str, Files]] = {}
         self._shapes: dict[str, dict[str, Files]] = {}
         self._likely: dict[str, dict[str, str]] = {}  # by original and shape
+        self._foreign: dict[str, Files] = {}  # by folder
 
     def status(self, name: str) -> os.stat_result | None:
         return self.files.get(name) or status(self.root / name)
@@ -76,6 +78,20 @@ class View:
         """Examples for `rotated`, before any rotation was seen: one of each likely form."""
         self._sort(_folder_of(path))
         return list(self._likely.get(path, {}).values())
+
+    def foreign(self, path: str) -> Files:
+        """The rotations of a name, listed or not, that are left only as unreadable archives."""
+        found: Files = {}
+        for own in dict.fromkeys([path, self.target(path)]):
+            files = self._folder(folder := _folder_of(own))
+            if folder not in self._foreign:
+                self._foreign[folder] = {n: e for n, e in files.items() if _FOREIGN.search(n)}
+            for name, seen in self._foreign[folder].items():
+                plain = _FOREIGN.sub("", name)
+                is_related = family(plain) == family(own) or is_named_after(name, own)
+                if is_related and not _is_being_packed(files.get(plain), seen):
+                    found[name] = seen
+        return found
 
     def _sort(self, folder: str) -> None:
         if folder in self._families:
@@ -121,6 +137,16 @@ def original(name: str) -> str:
 def likely_original(name: str) -> str:
     """Also by forms of names that only suggest a rotation."""
     return _parts(name)[0]
+
+
+def family(name: str) -> str:
+    """What the rotations of one log have in common, also if each is written under its date."""
+    return likely_original(name) or name
+
+
+def _is_being_packed(plain: os.stat_result | None, archive: os.stat_result) -> bool:
+    """A later file under the plain name is another rotation."""
+    return plain is not None and plain.st_mtime_ns <= archive.st_mtime_ns
 
 
 def has_rotations(names: Collection[str]) -> bool:
