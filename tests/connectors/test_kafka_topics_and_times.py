@@ -19,6 +19,7 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.events import Zone
 from activebroker.io import Url
 from activebroker.io.kafka import KafkaSource
+from activebroker.io.kafka.cluster import NoTopic
 from activebroker.io.kafka.settings import selects
 
 pytestmark = pytest.mark.xdist_group("kafka")
@@ -82,6 +83,47 @@ def test_topics_come_and_go(kafka, fabric, monkeypatch, caplog):
     assert len({event.supplier for event in got}) == 4
     channel.derive(lambda e: "x" in e).add_sink(f"kafka://{kafka.plain}/{b}")
     until(lambda: "circle" in caplog.text, "the loop is reported")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_position", [True, False])
+def test_a_deleted_topic_is_a_gap(kafka, fabric, monkeypatch, has_position):
+    monkeypatch.setattr("activebroker.io.kafka.selection.SEARCH", 0.2)
+    channel, got = fabric.channel("all", ab.Json), []
+    channel.subscribe(got.append)
+    topic, offsets = kafka.input + ".a", KafkaSource._offsets
+    kafka.put([b'{"n": 0}'])
+    channel.add_source(f"kafka://{kafka.plain}/{kafka.input}*", at="atlanta")
+    until(lambda: got, "it has begun")
+
+    def delete():
+        kafka.admin.delete_topics([topic])[topic].result(WAIT)
+        kafka.await_partitions(topic, 0)
+
+    def too_late(self, parts, **which):
+        if (topic, 0) in parts:
+            delete()
+            raise NoTopic(topic)
+        return offsets(self, parts, **which)
+
+    if has_position:
+        kafka.send(kafka.topic(name=topic), [b'{"n": 1}'])
+        until(lambda: len(got) == 2, "it is read")
+        delete()
+    else:
+        monkeypatch.setattr(KafkaSource, "_offsets", too_late)
+        kafka.topic(name=topic)
+    (gap,) = until(channel.gaps, "it is reported")
+    assert (gap.cause, gap.first, gap.last) == ("source_changed", int(has_position), None)
+    assert f"/{topic}/0/" in gap.supplier
+
+
+@pytest.mark.slow
+def test_an_excluded_topic_is_no_gap(kafka, calls):
+    kafka.put([b'{"n": 0}'])
+    positions = calls.source(kafka.input + "*", follow=False).all().positions
+    source = calls.source(kafka.input + "*", positions, exclude=kafka.input).source
+    assert {(each.last, each.missed) for each in source.read(0)} == {(True, False)}
 
 
 @pytest.mark.slow

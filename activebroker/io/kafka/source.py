@@ -53,6 +53,7 @@ class KafkaSource(MeasurableSource):
         selects(url, "")  # checks the patterns
         self._awaited = False  # the topic was missing, so all its records are new
         self._opened = ExitStack()
+        self._found: set[str] = set()  # partitions of a pattern, also those without a position yet
 
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         options = self._options
@@ -78,6 +79,7 @@ class KafkaSource(MeasurableSource):
         self._pace = Pace(SHARES * share)
         self._measurement: Measurement | None = None
         known = self._resume(positions)
+        self._note(parts)
         with cluster.explaining("read the topic"):
             self._group = Group(cluster, options.group or f"activebroker-{context.id}")
             self._opened.callback(self._group.close)
@@ -113,6 +115,7 @@ class KafkaSource(MeasurableSource):
             if not self._next and not self._options.follow:
                 return None
             if (new := self._topics.refresh()) and self._options.follow:
+                self._note(new)
                 self._begin(self._offsets(new))
             # New partitions are named by `partitions` before they are returned.
             return [] if self._news or self._faults else self._consume(timeout)
@@ -138,7 +141,7 @@ class KafkaSource(MeasurableSource):
         try:
             with self._cluster.explaining("list the topics"):
                 self._topics = Selection(self._cluster, positions)
-            if not self._topics.parts and not positions:
+            if not (self._topics.parts or positions or self._found):
                 raise NoTopic(f"No topic matches {self.url}. A regular expression begins with ^.")
         except NoTopic as error:
             self._awaited = True
@@ -151,7 +154,9 @@ class KafkaSource(MeasurableSource):
         """The offsets of the partitions that still exist. The others end, and keep their
         positions: a server may only have failed to name them."""
         known = {}
-        for name, position in positions.items():
+        vanished = sorted(self._found - self._topics.parts.keys())
+        unread = {name: {"version": VERSION, "offset": 0} for name in vanished}
+        for name, position in {**unread, **positions}.items():
             if part := self._topics.parts.get(name):
                 known[part], self._deleted[part] = position["offset"], position.get("deleted")
             elif not self._topics.is_pattern:
@@ -164,8 +169,17 @@ class KafkaSource(MeasurableSource):
                     position["offset"],
                 )
                 gone = position | {"gone": True}
-                self._news.append(Records(name, JsonMessages([]), gone, last=True, retired=True))
+                # Nobody can say any more where a deleted partition has ended.
+                missed = selects(self.url, name.partition("/")[0])
+                self._news.append(
+                    Records(name, JsonMessages([]), gone, last=True, retired=True, missed=missed)
+                )
         return known
+
+    def _note(self, parts: list[Part]) -> None:
+        """For the next `open`, in case a topic is deleted before it has positions."""
+        if self._topics.is_pattern:
+            self._found.update(map(self._topics.name, parts))
 
     def _starts(self, parts: list[Part]) -> dict[Part, int]:
         """Where a new source begins."""
