@@ -10,6 +10,7 @@ from functools import cache
 from typing import Generic, TypeVar
 
 from activebroker.core.errors import LogUnavailable
+from activebroker.core.reuse import Reused
 from activebroker.events import EventType
 from activebroker.log.appender import Appender
 from activebroker.log.objects.segments import StoredSegments
@@ -60,6 +61,10 @@ class StageLog(ABC, Generic[L]):
     @property
     def id(self) -> int:
         return 0 if self._log is None else self._log._id
+
+    @property
+    def reused(self) -> tuple[Reused, ...]:
+        return self._log._tail.header.reused if self._log else self._search.reused
 
     @property
     def dropped(self) -> Offsets:

@@ -31,8 +31,9 @@ from activebroker.backup.manifest import (
     verify_backup,
 )
 from activebroker.core.decoding import decode
-from activebroker.core.errors import ActiveBrokerError, DataUnavailable, LogDamaged
-from activebroker.directory.persistence.format import CHANNEL, RESTORED, REUSED, Declaration, Reused
+from activebroker.core.errors import ActiveBrokerError, DataUnavailable, LogDamaged, LogUnavailable
+from activebroker.core.reuse import Reused
+from activebroker.directory.persistence.format import CHANNEL, RESTORED, REUSED, Declaration
 from activebroker.fabric.broker.host import LOCAL
 from activebroker.io.stores import store_at
 from activebroker.log import committed, copy_log
@@ -40,6 +41,8 @@ from activebroker.log.disk import make_directory, sync_directory, sync_file
 from activebroker.log.lock import Lock
 from activebroker.log.objects.segments import StoredSegments
 from activebroker.log.relocation import MOVED, moved_to
+from activebroker.log.reuse import mark_reused
+from activebroker.log.search import reused_of
 from activebroker.log.segments import Gone, Segment, numbers
 from activebroker.protocol.copies import Record
 from activebroker.storage import restore_snapshot
@@ -110,8 +113,8 @@ def restore_backup(
             raise DataUnavailable(f"{path} is in the backup itself: restore to another place.")
     with ExitStack() as stack, _errors():
         destinations, logs = [], []
-        # Other brokers restore their own logs. Those of this backup are added below.
-        reused = {e.channel: Reused(0) for e in manifest.omitted if not (e.in_store or keep_logs)}
+        # These may return from any copy. The logs of this backup get their own marks below.
+        omitted = [e.channel for e in manifest.omitted if not (e.in_store or keep_logs)]
         if directory is not None:
             stack.enter_context(closing(lock(directory)))
             old = [directory / each for each in FILES if (directory / each).exists()]
@@ -124,7 +127,7 @@ def restore_backup(
             moved = {e.channel: str(p) for e, p in zip(manifest.logs, paths, strict=True)}
             moved |= {log.channel: str(path) for log, path in copies.items()}
             fill = partial(
-                _fill_database, folder, manifest.broker, moved if logs_in else {}, reused
+                _fill_database, folder, manifest.broker, moved if logs_in else {}, omitted
             )
             step = "Database", size_of([folder / SNAPSHOT])
             destinations.append(_Destination(directory, old, fill, step))
@@ -132,7 +135,9 @@ def restore_backup(
             make_directory(path)
             stack.enter_context(closing(Lock(path)))
             old = [each for each in sorted(path.iterdir()) if _is_of_log(each)]
-            end = _continued_to(path, folder / saved.folder) if old else None
+            since = _restores_since(path, folder / saved.folder) if old else []
+            has_forked = any(each.first < saved.next for each in since)  # from an older backup
+            end = _continued_to(path, folder / saved.folder) if old and not has_forked else None
             has_moved = path / MOVED in old  # then its later events are in a store
             kept = end is not None and (keep_logs or (end == saved.next and not has_moved))
             if old and not kept and not set_aside:
@@ -140,10 +145,11 @@ def restore_backup(
             next = end if kept and end else saved.next
             logs.append(RestoredLog(saved.channel, str(path), kept, next))
             if not kept:
-                reused[saved.channel] = Reused(saved.next, None if has_moved else end)
+                reused = _reused(saved.next, None if has_moved else end, since)
                 files = [folder / e for e in manifest.files if e.startswith(f"{saved.folder}/")]
                 step = f"Log {saved.channel or saved.path}", size_of(files)
-                destinations.append(_Destination(path, old, partial(_fill_log, files), step))
+                fill = partial(_fill_log, files, reused)
+                destinations.append(_Destination(path, old, fill, step))
         for log, path in copies.items():
             make_directory(path)
             stack.enter_context(closing(Lock(path)))
@@ -200,6 +206,22 @@ def _continued_to(path: Path, saved: Path) -> int | None:
     return None
 
 
+def _restores_since(path: Path, saved: Path) -> list[Reused]:
+    """The marks that a log has, and a saved one has not."""
+    with suppress(LogDamaged, LogUnavailable, FileNotFoundError, Gone):
+        known = reused_of(saved)
+        return [each for each in reused_of(path) if each not in known]
+    return []
+
+
+def _reused(next: int, end: int | None, since: list[Reused]) -> list[Reused]:
+    """Readers may have positions of the log in the way, and of those that it has replaced."""
+    ends = [end, *(each.end for each in since)]
+    known = [each for each in ends if each is not None]
+    firsts = sorted({next, *(min(each.first, next) for each in since)})
+    return [Reused(first, max(known) if known == ends else None) for first in firsts]
+
+
 def _in_the_way(path: Path, saved: SavedLog, end: int | None) -> DataUnavailable:
     aside = "--set-aside, which moves its files into a folder there"
     text = (
@@ -217,7 +239,7 @@ def _in_the_way(path: Path, saved: SavedLog, end: int | None) -> DataUnavailable
 
 
 def _fill_database(
-    folder: Path, broker: str, moved: dict[str, str], reused: dict[str, Reused], staging: Path
+    folder: Path, broker: str, moved: dict[str, str], omitted: list[str], staging: Path
 ) -> None:
     """`moved` are the new paths of logs, by their channels, on the machine of this broker."""
     restore_snapshot(folder / SNAPSHOT, staging)
@@ -225,10 +247,6 @@ def _fill_database(
         stamp = database.head.stamp
         changed = [Record(("", RESTORED, ""), stamp, encode(0))]
         for record in database.records():
-            if record.key[1] == REUSED and record.key[0] in reused and record.value is not None:
-                old, new = decode(record.value, type=Reused), reused[record.key[0]]
-                end = None if old.end is None or new.end is None else max(old.end, new.end)
-                reused[record.key[0]] = Reused(min(old.first, new.first), end)
             if record.key[1] == CHANNEL and record.key[0] in moved and record.value is not None:
                 declared = decode(record.value, type=Declaration)
                 derived = declared.derivation
@@ -240,14 +258,15 @@ def _fill_database(
                     derived = replace(derived, at=home, asked=home)
                 value = encode(replace(declared, derivation=replace(derived, log=log)))
                 changed.append(replace(record, value=value))
-        changed += [Record((log, REUSED, ""), stamp, encode(e)) for log, e in reused.items() if log]
+        changed += [Record((log, REUSED, ""), stamp, encode(Reused(0))) for log in omitted]
         database.write(database.head, changed)
 
 
-def _fill_log(files: list[Path], staging: Path) -> None:
+def _fill_log(files: list[Path], reused: list[Reused], staging: Path) -> None:
     for each in files:
         with Path(shutil.copyfile(each, staging / each.name)).open("rb") as file:
             sync_file(file.fileno())
+    mark_reused(staging, reused)
 
 
 def _fill_from_store(log: OmittedLog, logs: list[RestoredLog], staging: Path) -> None:

@@ -238,6 +238,7 @@ class Appender(ABC):
             offsets=self._offsets | self._moved,
             compressed=self._compression,
             origin=self._id if number else 0,
+            reused=self._tail.header.reused if number else (),
         )
 
     @abstractmethod

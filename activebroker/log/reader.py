@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple, Self, TypeVar
 
 from activebroker.core.errors import LogDamaged, NotInLog, ProtocolError
+from activebroker.core.reuse import Reused
 from activebroker.events import EventType, TypeRegistry
 from activebroker.log.blocks import Block, BlockFile, RemoteBlocks
 from activebroker.log.committed import Committed
@@ -22,6 +23,7 @@ from activebroker.log.search import (
     place_of,
     position_after,
     position_since,
+    reused_of,
     sealed_end,
     searched,
     streams_of,
@@ -89,6 +91,12 @@ class Reader:
     def committed(self) -> int:
         """The position after the last event that is committed."""
         return committed_of(self.path).position
+
+    @property
+    def reused(self) -> tuple[Reused, ...]:
+        """For each restore from a backup, the positions `first` to `end` (None if unknown) that may
+        have had other events. Those are lost: check this before you resume at a stored position."""
+        return reused_of(self.path)
 
     def seek(self, position: int | None) -> None:
         """Continue with the event at a position, and the records without events right before it; or

@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeVar
 import numpy as np
 
 from activebroker.core.errors import LogUnavailable, NotInLog
+from activebroker.core.reuse import Reused
 from activebroker.events import TypeRegistry
 from activebroker.log.blocks import Block
 from activebroker.log.committed import Committed, read_committed
@@ -112,6 +113,10 @@ def place_of(span: Span, position: int | None) -> tuple[Segment, int, int]:
     except BaseException:
         segment.close()
         raise
+
+
+def reused_of(place: Place) -> tuple[Reused, ...]:
+    return searched(place, lambda span: span.header(span.committed.segment).reused)
 
 
 def position_since(span: Span, time: int, types: TypeRegistry, now: float) -> int:

@@ -21,6 +21,7 @@ from activebroker.core.compression import decompress, unshuffle
 from activebroker.core.decoding import UNDECODABLE
 from activebroker.core.errors import Cause, LogDamaged, LogUnavailable, ProtocolError
 from activebroker.core.limits import MAX_FRAME_BYTES
+from activebroker.core.reuse import Reused
 from activebroker.events import Batch, EventType, TypeDescription, TypeRegistry, load
 from activebroker.log.committed import Committed
 from activebroker.log.disk import reading, sync_directory, sync_file, write
@@ -51,6 +52,7 @@ class Header(msgspec.Struct, frozen=True, omit_defaults=True):
     offsets: Offsets  # of all suppliers
     compressed: bool = False  # the payloads of its events
     origin: int = 0  # the log's id, unless that is this segment's salt
+    reused: tuple[Reused, ...] = ()  # by each restore of the log
 
 
 _header = decoding.decoder(Header)

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec import Struct, field
 
 from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.reuse import Reused
 from activebroker.events import Batch
 from activebroker.filters import Failure, RunResult
 from activebroker.matching import Chunk, Interest
@@ -196,6 +197,7 @@ class LogState(Struct, frozen=True):
     failure: Error | None = None  # why it can only be read; then its offsets are not known
     nbytes: int = 0  # on disk
     id: int = 0  # see `LogInfo`
+    reused: tuple[Reused, ...] = ()
 
 
 class StageLoaded(Struct, frozen=True):

@@ -121,6 +121,7 @@ class Skipped(Message, frozen=True):
     upto: Offsets
     position: Count | None = None  # for a member of a group: it was sent all its events before it
     expired: str = ""  # the log's name, if it has dropped events since the time that was asked for
+    restored: str = ""  # the log's name, if a restore has taken events from what was asked for
 
 
 BEGUN: Offsets = {"": (0, 0)}  # no supplier has this name

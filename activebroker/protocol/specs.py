@@ -9,6 +9,7 @@ import msgspec
 
 from activebroker.core.limits import MAX_DISTANT_SET_BYTES, MAX_SET_BYTES
 from activebroker.core.names import member_of
+from activebroker.core.reuse import Reused
 from activebroker.core.timeouts import HEARTBEAT, LONGEST_HEARTBEAT
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
@@ -160,6 +161,7 @@ class LogInfo(msgspec.Struct, frozen=True):
     store: tuple[str, TypeDescription] | None = None
     offsets: Offsets = {}  # if `ReportLog` asks: of the streams that it counts as its input does
     id: int = 0  # tells it from a log that replaces it; 0 until it has been opened to write
+    reused: tuple[Reused, ...] = ()  # by restores
 
 
 PARTITIONS = 101  # of a consumer group; stored positions depend on it
@@ -240,6 +242,9 @@ class FlowSpec(msgspec.Struct, frozen=True):
     # Of a flow by which that catches up from a log: it has only these streams, up to these offsets.
     upto: Offsets = {}
     by_seq: bool = False  # those offsets are sequence numbers
+    # Where the latest watermark at or below the subscriber begins. It would lag if it began among
+    # thinned events, so a batch that is sent again is thinned only after these offsets.
+    thins_after: Offsets = {}
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

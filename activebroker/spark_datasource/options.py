@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cache
-from typing import Annotated, Self
+from typing import Annotated, Literal, Self
 
 import msgspec
 
@@ -88,6 +88,7 @@ class ReadOptions(Options, frozen=True):
     events_per_partition: Events = 250_000
     include_header: bool = False
     direct: bool = True  # tasks read a log in an object store without its broker
+    on_data_loss: Literal["fail", "skip"] = "fail"  # if a restore has taken events from the log
 
     def __post_init__(self) -> None:
         if self.since not in ("earliest", "latest") and not self.since.isdecimal():

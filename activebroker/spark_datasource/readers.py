@@ -28,6 +28,7 @@ from pyspark.sql.streaming.datasource import ReadLimit, ReadMaxRows, SupportsTri
 from pyspark.sql.types import StructType
 
 from activebroker.core.errors import (
+    Cause,
     EventRefused,
     InvalidOption,
     LogUnavailable,
@@ -132,6 +133,23 @@ class _Reader:
         until = self._options.until
         return logged.stop if until is None else max(begin, min(until, logged.stop))
 
+    def _check_whole(self, origin: int, begin: int, end: int) -> None:
+        """Raise NotInLog if a restore has taken events from a range, or has reused the position
+        that was given as `since`. A query has no other way to report a gap."""
+        if self._info is None or self._options.on_data_loss == "skip":
+            return
+        is_given = begin == origin and self._options.since.isdecimal()
+        for each in self._info.reused:
+            is_crossed = origin < each.first and begin <= each.first < end
+            if is_crossed or (is_given and each.has(begin)):
+                raise NotInLog(
+                    f"The log of channel {self._options.path!r} was restored from a backup that "
+                    f"ends at position {each.first:,}. It lacks the events that came after those, "
+                    "and new ones have their positions. To read on, set onDataLoss to 'skip'.",
+                    each.first,
+                    cause=Cause.RESTORED,
+                )
+
     def _split(self, begin: int, end: int) -> list[InputPartition]:
         step = self._options.events_per_partition
         store = None if self._info is None else self._info.store
@@ -145,7 +163,8 @@ class BatchReader(_Reader, DataSourceReader):
         with self._endpoint.channel(self._options.path) as channel:
             logged = self._positions(channel)
         begin = self._begin(logged)
-        return self._split(begin, self._end(begin, logged))
+        self._check_whole(begin, begin, end := self._end(begin, logged))
+        return self._split(begin, end)
 
 
 class StreamReader(_Reader, DataSourceStreamReader, SupportsTriggerAvailableNow):
@@ -177,6 +196,7 @@ class StreamReader(_Reader, DataSourceStreamReader, SupportsTriggerAvailableNow)
         if end > begin:
             checksum = self._checksum(end - 1)
             self._verify(start)
+            self._check_whole(start.get("origin", 0), begin, end)
             if checksum is not None:
                 start = {**start, "checked": end - 1, "checksum": checksum}
             start = {**start, "log": self._log_id or start.get("log", 0)}

@@ -179,4 +179,4 @@ def test_a_subscription_from_a_reused_position_gets_a_gap():
     back_up()
     assert not list(told(2))
     restore()
-    assert list(told(6)) == [(3, "restored"), (4, "restored")]
+    assert list(told(6)) == [(position, "restored") for position in range(5)]

@@ -10,10 +10,11 @@ from msgspec.msgpack import encode
 
 from activebroker.core.decoding import decode
 from activebroker.core.errors import Cause
+from activebroker.core.reuse import Reused
 from activebroker.directory.engine import gaps
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Channel, Inlet
-from activebroker.directory.persistence.format import RESTORED, REUSED, Reused
+from activebroker.directory.persistence.format import RESTORED, REUSED
 from activebroker.protocol.gaps import GapNotice, GapRecord
 
 
@@ -30,12 +31,12 @@ def resume(context: Context) -> None:
 
 
 def subscribed(context: Context, channel: Channel, inlet: Inlet) -> None:
-    """Report a gap to a subscription that begins at a position which the old log may have had."""
+    """Report a gap to a subscription that begins at a position which the old log may have had.
+    This is for logs that the backup lacks: one that `restore` has written reports its own gaps."""
     value = context.records.of(REUSED, channel.name).get("")
     if value is None or inlet.log is None or (position := inlet.log.position) is None:
         return
-    reused = decode(value, type=Reused)
-    if reused.first < position and (reused.end is None or position <= reused.end):
+    if decode(value, type=Reused).has(position):
         cause = Cause.RESTORED.value
         gap = GapRecord(channel.name, cause, consumer=inlet.node, time=context.time)
         shown = gaps.shown(context, gap, channel, inlet.node)

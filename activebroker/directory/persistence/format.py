@@ -41,7 +41,7 @@ ANSWER = "answer"  # an `Answer` to a filter, by supplier
 DEVICE = "device"  # a `Device`, by supplier
 STRETCHES, LOADED = "stretches", "loaded"  # of a filter that reads tables
 RESTORED = "restored"  # of no channel: `Root.restore_era`, or 0 before the first start
-REUSED = "reused"  # of a log: a `Reused`
+REUSED = "reused"  # of a log that the backup lacks: a `Reused`
 SOURCE, CURSOR = "source", "cursor"
 MEMBER, AUDIT = "member", "audit"  # of no channel: an `Invited` and an `AuditEntry`
 MOVED = "moved"  # the name of the code record that has `Recovery.moved_as`
@@ -54,13 +54,6 @@ class Lack(msgspec.Struct, frozen=True):
 
     input: tuple[int, Offset] | None = None
     epoch: int | None = None  # its first sequence number
-
-
-class Reused(msgspec.Struct, frozen=True):
-    """The positions that a log may have given to other events before it was restored."""
-
-    first: int
-    end: int | None = None  # exclusive; None if it is not known
 
 
 class Expectation(msgspec.Struct, frozen=True):

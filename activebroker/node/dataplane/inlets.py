@@ -210,7 +210,9 @@ class Inlets:
     def arrived(self, arrival: Arrival) -> None:
         if (inlet := self._plane.inlets.get(arrival.inlet)) is None:
             return
-        if arrival.flow == inlet.catch_up and isinstance(arrival.item, Skipped | FlowEnded):
+        if isinstance(arrival.item, Skipped) and arrival.item.restored:
+            self._report_of_log(inlet, arrival.item.restored, Cause.RESTORED.value)
+        elif arrival.flow == inlet.catch_up and isinstance(arrival.item, Skipped | FlowEnded):
             self.bookmarks.of_log(inlet, arrival.item)
         elif isinstance(arrival.item, AcknowledgementWanted):
             self.hurry(inlet.id, arrival.flow)
@@ -218,7 +220,7 @@ class Inlets:
             self._pass(inlet, inlet.arrived(arrival.flow, arrival.item))
         elif (flow := inlet.flows.get(arrival.flow)) is not None and not flow.after:
             if arrival.item.expired:
-                self._report_expired(inlet, arrival.item.expired)
+                self._report_of_log(inlet, arrival.item.expired, Cause.RETENTION.value)
             if (stage := self._plane.stages.get(inlet.id)) is None:
                 inlet.took(arrival.item.upto)
                 if arrival.item.position is not None:
@@ -227,12 +229,12 @@ class Inlets:
                 stage.inbox.skipped.update(arrival.item.upto)
                 self._plane.touch(inlet.id)
 
-    def _report_expired(self, inlet: Inlet, log_name: str) -> None:
-        cause = Cause.RETENTION.value
+    def _report_of_log(self, inlet: Inlet, log_name: str, cause: str) -> None:
         if (stage := self._plane.stages.get(inlet.id)) is None:
             self.bookmarks.report(inlet, GapRecord(log_name, cause, consumer=self._context.here))
         else:
             stage.gaps.append(GapRecord(stage.spec.channel, cause))
+            self._plane.touch(inlet.id)
 
     def distribute(self, source: str, head: Events, whole: Chunk) -> None:
         """Give each flow its share of a batch. Raises ProtocolError for a share that is none."""

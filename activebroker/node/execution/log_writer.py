@@ -11,6 +11,7 @@ from activebroker.core.errors import (
     LogUnavailable,
     NotInLog,
 )
+from activebroker.core.reuse import Reused
 from activebroker.events import Batch
 from activebroker.matching import EVERYTHING, Chunk, Interest
 from activebroker.node.effects import ReadLog
@@ -59,6 +60,11 @@ class Store(Protocol):
     @property
     def id(self) -> int:
         """A number that tells it from other logs; 0 if that is not known."""
+        ...
+
+    @property
+    def reused(self) -> tuple[Reused, ...]:
+        """What restores have taken from it."""
         ...
 
     @property
@@ -128,12 +134,14 @@ class LogWriter:
         last = store.read(store.next, store.next, 1)
         ends = tuple(each for each in map(_item, last) if isinstance(each, StreamEnded))
         self._is_open = True
-        return LogState(store.first, store.next, dict(offsets), ends, None, store.nbytes, store.id)
+        about = store.nbytes, store.id, store.reused
+        return LogState(store.first, store.next, dict(offsets), ends, None, *about)
 
     def readable(self, failure: Error) -> LogState:
         """What can be read of a log that could not be opened."""
         try:
-            return LogState(self._store.first, self._store.next, {}, failure=failure)
+            store = self._store
+            return LogState(store.first, store.next, {}, failure=failure, reused=store.reused)
         except (ActiveBrokerError, OSError):
             return LogState(0, 0, {}, failure=failure)  # whoever reads it gets the reason
 

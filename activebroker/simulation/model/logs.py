@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from activebroker.core.errors import LogDamaged, LogUnavailable, NotInLog, ProtocolError
+from activebroker.core.reuse import Reused
 from activebroker.events import Batch
 from activebroker.log.pruning import may_match
 from activebroker.log.statistics import statistics_of
@@ -61,6 +62,10 @@ class MemoryLog:
     @property
     def id(self) -> int:
         return 0
+
+    @property
+    def reused(self) -> tuple[Reused, ...]:
+        return ()
 
     @property
     def nbytes(self) -> int:

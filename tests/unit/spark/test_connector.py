@@ -26,7 +26,10 @@ from activebroker.core.errors import (
     UnknownChannel,
     UnknownField,
 )
+from activebroker.core.reuse import Reused
 from activebroker.fabric import serve
+from activebroker.log import copy_log
+from activebroker.log.reuse import mark_reused
 from activebroker.spark_datasource.options import Endpoint
 
 KEY = ab.generate_key()
@@ -273,6 +276,27 @@ def test_a_query_knows_its_log_when_retention_has_deleted_all(scene: Scene, path
     with pytest.raises(NotInLog, match="was replaced") if path == "others" else nullcontext():
         assert reader.latestOffset(end, reader.getDefaultReadLimit())["position"] == 3
     reader.stop()
+
+
+def test_a_query_is_told_what_a_restore_has_taken(scene: Scene, tmp_path: Path) -> None:
+    publish(scene.logged("old"), Trade(0), Trade(1))
+    copy_log(tmp_path / "old", tmp_path / "trades")
+    mark_reused(tmp_path / "trades", [Reused(2, 3)])
+    channel = scene.logged("trades")
+    reader = stream_reader(scene)
+    end = reader.latestOffset(reader.initialOffset(), reader.getDefaultReadLimit())
+    publish(channel, *map(Trade, range(2, 6)))
+    for read in (
+        lambda: reader.latestOffset(end, reader.getDefaultReadLimit()),
+        lambda: scene.read(path="trades"),
+        lambda: scene.read(path="trades", since=3),
+    ):
+        with pytest.raises(NotInLog) as raised:
+            read()
+        assert (raised.value.cause, raised.value.first) == ("restored", 2)
+    reader.stop()
+    for options, count in ({"until": 2}, 2), ({"since": 4}, 2), ({"onDataLoss": "skip"}, 6):
+        assert len(scene.read(path="trades", **options)) == count
 
 
 @pytest.mark.parametrize("key", ["checksum", "log"])

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from activebroker.core.errors import LogUnavailable, NotInLog, flatten
+from activebroker.core.reuse import Reused
 from activebroker.matching import EVERYTHING, Chunk, Interest, Selection, renumbered
 from activebroker.matching.chunk import split
 from activebroker.matching.rights import allowed
@@ -73,6 +74,7 @@ class LogOutlet(Outlet):
         self.by_seq = False  # of any two neighbours, the offsets are neighbours, too
         self.first = self.position = 0
         self.opened = False  # until then, where the log ends is not known
+        self.reused: tuple[Reused, ...] = ()
         self.cursors: dict[str, Cursor] = {}
         self.retries = False  # subscribers wait while the log cannot be read
         self.unread: set[int] = set()  # the flows that wait for the stage's timer to read again
@@ -87,7 +89,11 @@ class LogOutlet(Outlet):
     def begin(self, log: LogState) -> None:
         """Continue after what the log has. Subscribers that were live read what is new to them."""
         self.first, self.position, self.opened = log.first, log.position, log.failure is None
-        for cursor in self.cursors.values():
+        new = [each for each in log.reused if each not in self.reused]
+        self.reused += tuple(new)
+        for name, cursor in self.cursors.items():
+            if not cursor.early:  # its position is from before these restores
+                self._tell_restored(name, new, is_stored=True)
             if cursor.early:
                 cursor.position, cursor.early = log.position, not self.opened
                 cursor.skipped = dict(log.offsets or BEGUN) if self.opened else {}
@@ -212,7 +218,10 @@ class LogOutlet(Outlet):
             super().end_flow(answer.flow, finished=True, error=answer.error)
             return
         subscriber.since = later(subscriber.since, answer.since)
-        cursor.position = answer.position
+        is_first, cursor.position = cursor.position is None, answer.position
+        if is_first:
+            is_stored = cursor.start is not None and cursor.start.position == answer.position
+            self._tell_restored(name, self.reused, is_stored)
         if answer.before is not None:
             cursor.skipped.update(answer.before or BEGUN)
             self._tell_skipped(subscriber, cursor, self.channel if answer.expired else "")
@@ -364,6 +373,17 @@ class LogOutlet(Outlet):
                 flow, Skipped(flow.spec.id, flow.spec.inlet, cursor.skipped, position, expired)
             )
         cursor.skipped, cursor.told = {}, position or cursor.told
+
+    def _tell_restored(self, name: str, reused: Iterable[Reused], is_stored: bool) -> None:
+        """Report a gap to a subscriber that reads across the place where a restore has cut the log,
+        or whose position `is_stored` and may be one of the old log."""
+        cursor, subscriber = self.cursors[name], self.subscribers.get(name)
+        if subscriber is None or (flow := subscriber.flow) is None or cursor.position is None:
+            return
+        at, until = cursor.position, cursor.until
+        end = math.inf if until is None or until >= self.position else until
+        if any(at <= each.first < end or (is_stored and each.has(at)) for each in reused):
+            self._queue(flow, Skipped(flow.spec.id, flow.spec.inlet, {}, restored=self.channel))
 
     def _lacks(self, cursor: Cursor, flow: OutFlow) -> bool:
         """Whether there is something to read for a subscriber, which can take it."""

@@ -77,7 +77,8 @@ class LogStage(Stage):
         offset = outlet.offsets.get(supplier, NOWHERE)
         known = outlet.offsets.items() if of_all and outlet.opened else ()
         offsets = {name: at for name, at in known if not self._shifts.get(name, NOWHERE)[1]}
-        return LogInfo(outlet.first, outlet.position, offset, self.problem, None, offsets, self._id)
+        about = self.problem, None, offsets, self._id, outlet.reused
+        return LogInfo(outlet.first, outlet.position, offset, *about)
 
     def begin_log(self, state: LogState) -> None:
         """Continue after what the log has, even if that is beyond the checkpoint."""
