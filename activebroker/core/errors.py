@@ -90,6 +90,7 @@ class Cause(StrEnum):
     SINK_ENDED = "sink_ended"  # its source has continued for other consumers
     SWITCHED = "switched"  # the two channels of a switch do not meet at one event
     RETENTION = "retention"  # a log has dropped events since the time that was asked for
+    OVERTAKEN = "overtaken"  # a numbered batch came after one with a higher number
     SEVERAL = "several"  # gaps with different causes were merged
     # Requests that are never carried out
     IS_LOG = "is_log"

@@ -59,7 +59,13 @@ from activebroker.directory.model.graph import origins
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import Moves
-from activebroker.directory.recovery import catch_up, dead_letters, epochs, stopped_filters
+from activebroker.directory.recovery import (
+    catch_up,
+    dead_letters,
+    epochs,
+    missed_ends,
+    stopped_filters,
+)
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
@@ -361,7 +367,7 @@ class Directory:
             case BeginBatch():
                 return begin_batch(self.context, body)
             case EndBatch():
-                return end_batch(self.context, body)
+                return missed_ends.after_batch(self.context, body, end_batch(self.context, body))
             case Unsubscribe():
                 return self._channels.unsubscribe(body)
             case SwitchChannel():

@@ -168,9 +168,10 @@ class Endpoints(Generic[T]):
         events, or 0 if it was acknowledged before, or the channel's log had it.
 
         `rows` are as for `Supplier.publish_batch`, 1 GiB at most. `number` grows from batch to
-        batch. The sequence numbers of a batch begin at `(number + 1) << 32`. Its stream ends with
-        it, so a filter that is not `shared` begins the next with a new instance; with `keep`, it
-        continues with its state.
+        batch; a new batch that comes after a later one is reported as a gap `overtaken`. The
+        sequence numbers of a batch begin at `(number + 1) << 32`. Its stream ends with it, so a
+        filter that is not `shared` begins the next with a new instance; with `keep`, it continues
+        with its state.
 
         Raises InvalidName, EventRefused, NameTaken, InvalidOption on a channel with causal order,
         and as `positions` and `Supplier.flush` do; after an error, it is safe to call this again.

@@ -159,6 +159,7 @@ class BeginBatch(Request, frozen=True):
     supplier: str
     number: int
     logged: int | None  # the number of the last batch in the channel's log; None without a log
+    events: Count = 0
 
     answer = bool
 

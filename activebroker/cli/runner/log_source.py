@@ -111,7 +111,7 @@ class LogSource(Source):
                     self._reader = Reader(segments, stored, position, types=self._types)
                 case _:
                     raise NotInLog(f"{self.url} is another log than the last run has read.")
-            self._end = self._reader.committed
+            self._end, self._reused = self._reader.committed, self._reader.reused
         ours, theirs = describe(context.type), describe(stored)
         is_version = ours.name == theirs.name and not differences(ours, theirs)
         self._is_native = is_version and stored is not JSON  # else events are converted as JSON
@@ -147,7 +147,9 @@ class LogSource(Source):
         self._end = max(self._end, reader.position) if options.follow else self._end
         runs = groupby(found, lambda each: each[1].type)
         last = self._upto(min(reader.position, self._end))
-        return [*(self._records(list(run)) for _, run in runs), last]
+        first, *rest = *(self._records(list(run)) for _, run in runs), last
+        is_restored = any(begin <= each.first < reader.position for each in self._reused)
+        return [replace(first, missed=is_restored), *rest]
 
     def close(self) -> None:
         if self._reader is not None:

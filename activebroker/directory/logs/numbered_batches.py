@@ -28,11 +28,13 @@ from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log
 from activebroker.directory.persistence.format import BATCH_ATTEMPT, STATE_HOLDERS, BatchAttempt
+from activebroker.protocol.gaps import MOST_RECORDS
 from activebroker.protocol.numbered import BATCHES, begin_of, is_numbered
 from activebroker.protocol.requests import BeginBatch, EndBatch
 from activebroker.protocol.specs import NOWHERE
 
 KIND = "batches"  # of the records, which are named by their suppliers
+SKIPPED_BATCHES = "skipped batches"
 
 
 class Batches(msgspec.Struct, frozen=True):
@@ -48,17 +50,35 @@ def begin_batch(context: Context, body: BeginBatch) -> Change[bool]:
         _check_without_log(channel, takers, body.supplier)
     # After a restart, the subscriptions may not be back yet.
     is_read = "" in channel.root.ends or any(e.makes is None for e in channel.inlets.values())
-    if not (takers or is_read):
-        context.records.delete(KIND, channel.name, body.supplier)
-        return logged is None or body.number > logged
-    done = _acknowledged(context, channel, body.supplier)
+    done = _acknowledged(context, channel, body.supplier) if takers or is_read else None
     if done is None:  # all that the log has came before these filters
         done = -1 if logged is None else logged
+    if takers or is_read:
         _note(context, channel, body.supplier, done)
-    if body.number <= done and (logged is None or body.number <= logged):
-        return False
-    _check_running(context, takers, body)
-    return True
+    else:
+        context.records.delete(KIND, channel.name, body.supplier)
+    is_due = body.number > done or (logged is not None and body.number > logged)
+    if is_due:
+        _check_running(context, takers, body)
+    if body.events:
+        _check_order(context, channel, body, max(done, -1 if logged is None else logged))
+    return is_due
+
+
+def _check_order(context: Context, channel: Channel, body: BeginBatch, last: int) -> None:
+    """Record the numbers that a batch skips, and report a batch that has such a number. Logs and
+    filters take it for a repetition. `last` is the highest number that has arrived."""
+    value = context.records.of(SKIPPED_BATCHES, channel.name).get(body.supplier)
+    skipped = [] if value is None else decoding.decode(value, type=list[tuple[int, int]])
+    if any(first <= body.number < end for first, end in skipped):
+        _, seq = begin_of(body.number)
+        gaps.report(context, channel, Cause.OVERTAKEN, body.supplier, seq, seq + body.events - 1)
+    elif body.number > last + 1:
+        skipped = [*(each for each in skipped if each[0] <= last), (last + 1, body.number)]
+        if len(skipped) > MOST_RECORDS:
+            skipped[:2] = [(skipped[0][0], skipped[1][1])]
+        value = msgspec.msgpack.encode(skipped)
+        context.records.put(SKIPPED_BATCHES, channel.name, body.supplier, value)
 
 
 def end_batch(context: Context, body: EndBatch) -> Change[None]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import reduce
 
 from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Keeper, Log, Partitioner
 from activebroker.protocol.history import Answer
-from activebroker.protocol.specs import NOWHERE, FlowSpec, Offsets, Since
+from activebroker.protocol.specs import NOWHERE, FlowSpec, Offsets, Since, later, of_suppliers
 
 
 @dataclass(slots=True)
@@ -82,7 +83,19 @@ class Flow:
             cuts=isinstance(made, Derived) and _cuts(made),
             partitions=isinstance(made, Partitioner),
             root=self.channel.root.name,
+            thins_after=_watermarks_begin(self.channel, self.inlet, self.outlet.supplier),
         )
+
+
+def _watermarks_begin(channel: Channel | Relay, inlet: Inlet, supplier: str | None) -> Offsets:
+    """Where the latest watermark at or below an inlet begins, for one supplier or for all. Hops
+    that are sent thinned events keep the offsets of their input."""
+    if inlet.interest.tracked:
+        began = channel.subscribers.get(inlet.subscriber, {})
+        return began if supplier is None else of_suppliers(began, [supplier])
+    if inlet.interest.paced and (hop := inlet.makes) is not None:
+        return reduce(later, (_watermarks_begin(hop, e, supplier) for e in hop.wanting), Offsets())
+    return {}
 
 
 def _cuts(made: Derived) -> bool:

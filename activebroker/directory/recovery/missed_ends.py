@@ -1,7 +1,8 @@
 """Gives a repaired filter the ends of the streams that were not retained for it.
 
 Otherwise a supplier's next stream would continue the state of the closed one, in that filter and
-below it. The replacement is an empty stream, whose number lies between those two.
+below it. The replacement is an empty stream, whose number lies between those two. Sources, spools
+and numbered batches may leave no number between two streams, so their own stream gets the end.
 """
 
 from __future__ import annotations
@@ -12,31 +13,42 @@ from msgspec.msgpack import encode
 
 from activebroker.core.decoding import decode
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
+from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived, Root, inputs_of
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import Log, Partitioner
 from activebroker.directory.persistence.format import MISSED_END, RETAINED_END
-from activebroker.protocol.numbered import is_numbered
-from activebroker.protocol.specs import NOWHERE, Offsets
+from activebroker.matching.chunk import COUNTED
+from activebroker.protocol.numbered import begin_of, is_numbered
+from activebroker.protocol.requests import EndBatch
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets
+
+End = int | Offset  # the number of an empty stream, or an offset after all events of a stream
+LAST_COUNT = (COUNTED + 2**62) // 2
 
 
 def stream_ended(context: Context, root: Root, outlet: Outlet) -> None:
-    for each in context.graph.below(root):
-        if each.stopped and each.recovers and not each.closed:
-            record(context, each, root, outlet)
+    for each in _stopped(context, root):
+        record(context, each, root, outlet)
+
+
+def after_batch(context: Context, body: EndBatch, acknowledging: Change[None]) -> Change[None]:
+    """Record the end of a numbered batch once it is acknowledged. Until then it may be repeated."""
+    yield from acknowledging
+    root = context.graph.channels[body.channel].root
+    end = begin_of(body.number)[0], begin_of(body.number + 1)[1] - 1
+    for each in _stopped(context, root) if body.supplier in root.complete else ():
+        _store(context, each, root, body.supplier, end)
 
 
 def record(context: Context, channel: Derived, root: Root, outlet: Outlet) -> None:
     """Record the end of a stream that a stopped filter has yet to take."""
-    number, stream = root.ends.get(outlet.supplier or "", NOWHERE)
-    if stream != outlet.stream or outlet.rereads or is_numbered((stream, 0)):
-        return
-    kinds = (context.records.of(kind, channel.name) for kind in (RETAINED_END, MISSED_END))
-    has_room = sum(map(len, kinds)) < MAX_ABSENT_SUPPLIERS
-    for name in _names(channel, root.name, outlet.supplier or ""):
-        if has_room or name in inputs_of(channel):
-            context.records.put(RETAINED_END, channel.name, name, encode(number))
+    number, stream = root.ends.get(supplier := outlet.supplier or "", NOWHERE)
+    if stream == outlet.stream and not is_numbered((stream, 0)):
+        _store(
+            context, channel, root, supplier, (stream, COUNTED - 1) if outlet.rereads else number
+        )
 
 
 def lose(context: Context, channel: Derived, root: str, supplier: str) -> None:
@@ -55,11 +67,28 @@ def due(context: Context, channel: Derived) -> Offsets:
     """The missed ends that a filter's checkpoint lacks. The others are forgotten."""
     ends = Offsets()
     for name, value in sorted(context.records.of(MISSED_END, channel.name).items()):
-        if (end := (decode(value, type=int), 1)) > inputs_of(channel).get(name, NOWHERE):
+        end, had = decode(value, type=End), inputs_of(channel).get(name, NOWHERE)
+        if isinstance(end, int):
+            end = end, 1
+        elif had[0] == end[0] and had[1] >= COUNTED:  # a filter above counts its output
+            end = end[0], LAST_COUNT
+        if end > had:
             ends[name] = end
         else:
             context.records.delete(MISSED_END, channel.name, name)
     return ends
+
+
+def _stopped(context: Context, root: Root) -> list[Derived]:
+    return [e for e in context.graph.below(root) if e.stopped and e.recovers and not e.closed]
+
+
+def _store(context: Context, channel: Derived, root: Root, supplier: str, end: End) -> None:
+    kinds = (context.records.of(kind, channel.name) for kind in (RETAINED_END, MISSED_END))
+    has_room = sum(map(len, kinds)) < MAX_ABSENT_SUPPLIERS
+    for name in _names(channel, root.name, supplier):
+        if has_room or name in inputs_of(channel):
+            context.records.put(RETAINED_END, channel.name, name, encode(end))
 
 
 def _names(channel: Derived, root: str, supplier: str) -> Iterator[str]:
@@ -67,6 +96,8 @@ def _names(channel: Derived, root: str, supplier: str) -> Iterator[str]:
     for source in channel.sources:
         if isinstance(source, Root):
             yield from [supplier] if source.name == root else ()
-        elif not (source.own_stream or isinstance(source, Log | Partitioner)):
+        elif isinstance(source, Partitioner) and source.merges:
+            continue  # its key groups have no state for single suppliers
+        elif not (source.own_stream or isinstance(source, Log)):
             above = _names(source.entry, root, supplier)
             yield from (source.prefix + name for name in above if source.passes_on(name))

@@ -48,8 +48,8 @@ class NumberedBatch:
                 f"channel {self._channel!r}: expected 1 GiB at most in a batch that is published "
                 f"once, got {sum(each.nbytes for each in batches):,} bytes. Make smaller batches."
             )
-        logged = self._logged(timeout)
-        if not self._membership.request(BeginBatch(*names, logged)) or not any(batches):
+        logged, events = self._logged(timeout), sum(map(len, batches))
+        if not self._membership.request(BeginBatch(*names, logged, events)) or not events:
             return 0
         buffer.keep = True  # an end without events would shift the offsets of the next attempt
         source = supply(buffer)

@@ -114,6 +114,11 @@ class Merger(PartRunner):
         parcels = [queue.popleft() for queue in queues if queue[0].round == round]
         if len(parcels) < len(queues) or len({each.last for each in parcels}) > 1:
             self._drop(parcels, result)
+            # A stopped key group has missed the round, but the filters below need its ends.
+            if (suppliers := parcels[0].suppliers) is not None:
+                self._separate(suppliers, [], [], result)
+            elif parcels[0].ends:
+                result.output.append((supplier, _stream_of(parcels[0])))
         elif parcels[0].ends:
             result.output.append((supplier, _stream_of(parcels[0])))
         else:

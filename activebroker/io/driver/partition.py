@@ -24,6 +24,7 @@ from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.flow.subscribers import Subscribers
 from activebroker.node.inputs import Input, RecordsRead
 from activebroker.protocol.sources import Cursor
+from activebroker.protocol.specs import NOWHERE
 from predicate_extract import FALSE
 
 Demand = frozenset[Interest]  # empty: nobody listens
@@ -71,6 +72,7 @@ class Partition:
         self._settles_at: float | None = None
         self._subscribers = Subscribers()  # the outlet's; the reader takes only their `grants`
         self._wanted: Demand = frozenset()
+        self._thins_after = NOWHERE  # see `FlowSpec`
         # A first subscriber is pushed upstream before it is connected: what is read until the
         # directory says that it is would pass that subscriber by.
         self._held_until: float | None = None
@@ -78,7 +80,10 @@ class Partition:
     @property
     def demand(self) -> Demand:
         until = self._held_until
-        return frozenset() if until is not None and self._now() < until else self._wanted
+        if until is not None and self._now() < until:
+            return frozenset()
+        is_whole = self._wanted and (self.cursor.stream or 0, self.cursor.seq) < self._thins_after
+        return frozenset([EVERYTHING]) if is_whole else self._wanted
 
     @property
     def next_seq(self) -> int:
@@ -125,6 +130,9 @@ class Partition:
             self._held_until = None
         elif wanted and not self._wanted:
             self._held_until = self._now() + PUSHDOWN_TIMEOUT
+        if self.cursor.stream is not None and any(e.tracked or e.paced for e in wanted):
+            begins = (e.thins_after.get(self.supplier, NOWHERE) for e in self._subscribers.values())
+            self._thins_after = max(begins)
         self._version, self._wanted, self.seen = outlet.subscribers.version, wanted, True
         self._changed()
 

@@ -1,5 +1,7 @@
 """Streams that end or are interrupted while a consumer is away or a filter is stopped."""
 
+from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -12,14 +14,25 @@ from test_repaired_filters import Pipeline
 from test_returning_subscriptions import FILTERS, Absence, told
 from test_table_versions import Shop
 
+from activebroker.core.timeouts import STOPPED_FILTER_TIMEOUT
 from activebroker.directory.engine import stream_records
 from activebroker.directory.recovery import missed_ends
+from activebroker.filters import FilterSpec, KeyedFilter, analyse, pack
+from activebroker.filters.shipping.next_version import pack_successor
+from activebroker.node.effects import RunStage
 from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.numbered import begin_of
-from activebroker.protocol.requests import CloseSupplier, Derive, OpenSupplier, ReportStatus
-from activebroker.protocol.specs import LogSpec
+from activebroker.protocol.requests import (
+    BeginBatch,
+    CloseSupplier,
+    Derive,
+    OpenSupplier,
+    Reconfigure,
+    ReportStatus,
+)
+from activebroker.protocol.specs import LogSpec, Partitioning
 from activebroker.simulation.durable.world import DurableWorld
-from activebroker.simulation.model.filters import All, Count, Twice, envelope_of
+from activebroker.simulation.model.filters import ITEM, KEY, All, Count, Twice, envelope_of
 
 
 @pytest.fixture
@@ -123,6 +136,85 @@ def test_a_new_stream_has_a_new_state_after_a_repair(above, then):
     assert sink.traces == ["1/2/2"]
 
 
+@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.parametrize("above", [None, Twice])
+@pytest.mark.parametrize("kind", [{"source": True}, {"spool": "disk"}], ids=["source", "spool"])
+def test_so_has_that_of_a_supplier_that_can_read_again(kind, above):
+    def supplier():
+        outlet = scene.ask("east", OpenSupplier("x", "A", "east", **kind))
+        return Source(scene.host("east"), "A", outlet)
+
+    scene = Scene(rejoining=True)
+    source, parent = supplier(), scene.derive(above, "dallas") if above else "x"
+    channel = scene.derive(Count, "atlanta", parent)
+    scene.subscribe("west", channel)
+    source.publish(0)
+    scene.net.run_for(3)
+    stop(scene, "atlanta", source)
+    scene.close_supplier(source)
+    scene.net.run_for(3)
+    repair(scene, channel, Count)
+    sink = scene.subscribe("west", channel)
+    supplier().publish(0)
+    scene.net.run_for(3)
+    assert sink.traces[0].endswith("/1")
+
+
+class ByGroup(KeyedFilter):
+    key, count = "group", 0
+
+    def enqueue(self, event):
+        self.count += 1
+        super().enqueue(event.replace(replace(event.content, trace=f"/{self.count}")))
+
+
+class ByGroupOfAll(ByGroup):
+    shared = True
+
+
+@pytest.mark.usefixtures("durable")
+@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.parametrize("filter", [ByGroup, ByGroupOfAll])
+def test_a_stopped_key_group_and_the_filters_below_get_the_end_of_a_stream(filter):
+    scene = Scene(brokers=("atlanta", "dallas", "miami"), data=1, rejoining=True, restarts=True)
+    spec = FilterSpec.of(filter).partitioned()
+    source, groups = scene.supplier("east", "A"), Partitioning(("atlanta", "dallas"), 2)
+    envelope = pack(spec, ITEM, analyse(spec, ITEM), key=KEY)
+    scene.ask("west", Derive("x", "y", envelope, "atlanta", "west", partitioning=groups))
+    below = scene.derive(Count, "miami", "y")
+    scene.subscribe("west", below)
+    source.publish(*range(8))
+    scene.net.run_for(3)
+    stop(scene, "dallas", source)
+    scene.close_supplier(source)
+    scene.net.run_for(3)
+    source = scene.supplier("east", "A")
+    scene.net.run_for(2 * STOPPED_FILTER_TIMEOUT)
+    assert not any(each.recovery.keeps_place for each in scene.derived("y").steps)
+    repair(scene, "y", filter)
+    sink = scene.subscribe("west", below)
+    source.publish(*range(8))
+    scene.net.run_for(3)
+    counts = [each.split("/")[1:] for each in sink.traces]
+    assert [int(each[1]) for each in counts] == [*range(1, 9)]
+    assert filter.shared or {each[0] for each in counts} == {"1"}
+
+
+def stop(scene, broker, source):
+    """The next run of a filter at this broker fails."""
+    scene.host(broker).pause()
+    source.publish(*range(8))
+    scene.net.run_for(1)
+    scene.net.failing.append(RunStage)
+    scene.host(broker).resume()
+    scene.net.run_for(3)
+
+
+def repair(scene, channel, filter):
+    new = pack_successor(scene.derived(channel).envelope, filter, None, [("", ITEM)], key=KEY)
+    scene.ask("west", Reconfigure(channel, new.envelope, "west", 20.0, True))
+
+
 @pytest.mark.usefixtures("durable")
 @pytest.mark.parametrize("exits", [False, True])
 def test_the_status_shows_that_retained_events_are_gone(exits):
@@ -192,11 +284,14 @@ def test_output_that_only_some_key_groups_have_made_is_reported(then):
 def test_the_stored_records_are_read():
     scene = Scene()
     channel, context = scene.derived(scene.derive(Count, "hub")), scene.directory.context
-    stored = Path(__file__).parents[2] / "unit/storage/stored/streams_1.msgpack"
-    for kind, name, value in decode(stored.read_bytes()):
+    folder = Path(__file__).parents[2] / "unit/storage/stored"
+    stored = (decode((folder / f"{e}_1.msgpack").read_bytes()) for e in ("streams", "batches"))
+    for kind, name, value in chain(*stored):
         for each in "x", channel.name:
             context.records.put(kind, each, name, value)
     stream_records.restore(context, channel.root)
     assert stream_records.interrupted(context, channel.root, 7) == [("desk", 9), ("till", 5)]
     assert stream_records.length(context, channel.root, "gone", 4) == (4, 50, True)
-    assert missed_ends.due(context, channel) == {"gone": (6, 1)}
+    assert missed_ends.due(context, channel) == {"gone": (6, 1), "job": (3, (4 << 32) - 1)}
+    assert not any(scene.ask("hub", BeginBatch("x", "job", number, 2, 1)) for number in (1, 2))
+    assert [(e.cause, e.first) for e in scene.ask("hub", ReadGaps("x"))] == [("overtaken", 2 << 32)]

@@ -1,7 +1,7 @@
 """Aligned filters that begin, or change, while events flow."""
 
 import pytest
-from scene_for_tests import Scene
+from scene_for_tests import FOUND_LOST, Scene
 
 from activebroker.events import encode
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter, analyse, pack
@@ -9,6 +9,7 @@ from activebroker.filters.event_time.settings import Watermark
 from activebroker.protocol.requests import Derive, Reconfigure
 from activebroker.protocol.specs import Partitioning
 from activebroker.simulation.model.filters import ITEM, KEY, Item
+from activebroker.windows import Aggregate, Count, Tumbling
 
 
 class Chosen(KeyedFilter):
@@ -81,3 +82,28 @@ def test_events_that_count_for_neither_version_on_key_groups_are_reported(wanted
     missing = set(range(time)) - set(map(int, sink.traces))
     told = {n for n in range(time) if any(gap.covers("A", 2 * n) for gap in sink.intake.gaps)}
     assert change.error is None and told == missing and bool(told) == (wanted == 2)
+
+
+@pytest.mark.slow(ci=True)
+def test_a_watermark_lacks_no_event_that_a_recovered_hop_is_sent_again():
+    """The window begins within a batch, and all its events but the first are late."""
+    scene = Scene(brokers=("atlanta", "dallas", "miami"))
+    envelope = packed(
+        FilterSpec.of(Aggregate(Tumbling(10), time="n", where="group = 1", c=Count()))
+    )
+    source = scene.supplier("east", "A")
+    scene.ask("west", Derive("x", "v", packed(FilterSpec.of(Valid)), "atlanta", "west"))
+    scene.ask("west", Derive("v", "y", envelope, "dallas", "west"))
+    unthinned = scene.subscribe("west", "v")
+    scene.settle()
+    scene.host("dallas").pause()  # so the hop passes only a part of the batch on
+    publish(source, (900, 0), *(row for n in range(60) for row in [(n, 1), (500, 0)]), blob=8192)
+    scene.net.run_for(0.5)
+    scene.ask("west", Derive("v", "z", envelope, "miami", "west"))
+    sink = scene.subscribe("west", "z")
+    scene.unsubscribe(unthinned)
+    scene.net.kill("atlanta")
+    scene.host("dallas").resume()
+    scene.net.run_for(2 * FOUND_LOST)
+    scene.finish(sink)
+    assert [each.c for batch in sink.intake.batches for each in batch.contents()] == [1]

@@ -12,10 +12,13 @@ import pytest
 from test_run_command import FILTERS, parsed, run  # noqa: F401 - a fixture
 
 import activebroker as ab
+from activebroker.cli.commands.backup import copy_log
 from activebroker.cli.runner.log_source import LogSource
 from activebroker.core.errors import ConnectorFailed
+from activebroker.core.reuse import Reused
 from activebroker.events import EventType
 from activebroker.io import Context, Url
+from activebroker.log.reuse import mark_reused
 from predicate_extract import TRUE
 
 # ruff: noqa: F811
@@ -141,3 +144,16 @@ def test_a_shared_folder_without_its_scheme_is_reported(tmp_path, caplog):
     with ab.Fabric(brokers=["a"]) as fabric:
         fabric.channel("orders", ab.Json).log(f"{tmp_path}/log?shared=true", at="a")
     assert "on the disk of 'a'" in caplog.text and "file:///PATH" in caplog.text
+
+
+@pytest.mark.slow(ci=True)
+def test_the_events_that_a_restore_has_taken_are_reported(run, caplog, capfd):
+    with ab.Fabric(brokers=["a"]) as fabric:
+        channel = fabric.channel("orders", Order)
+        channel.log(local := Path("local").absolute(), at="a")
+        channel.publish_once([Order(1, 100)], supplier="A", number=0)
+    mark_reused(local, [Reused(1, 5)])
+    copy_log(str(local), f"file://{Path.cwd()}/log?shared=true")
+    capfd.readouterr()
+    out, said = run("--from", log(orders(2)))
+    assert parsed(out) == orders(1, 2) and "(source_changed)" in said + caplog.text

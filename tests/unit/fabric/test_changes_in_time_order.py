@@ -129,3 +129,31 @@ def test_other_consumers_are_told_what_a_switch_puts_out_of_order(fabric, filter
         supplier.publish_batch([Reading("oslo", time, 2) for time in (5, 4, 6)])
         spans = lambda: {(e.cause, e.first, e.last) for e in high.gaps() if not e.consumer}  # noqa: E731
         until(lambda: spans() == {("switched", *span), ("switched", 3, 3)}, "the gaps")
+
+
+class Marks(Above):
+    def enqueue(self, event):
+        super().enqueue(event.replace(Reading("old", event.content.at, 2)))
+
+
+class MarksEven(Above):
+    def enqueue(self, event):
+        if repr(event.content.at)[-1] in "02468":  # no predicate says so
+            super().enqueue(event.replace(Reading("new", event.content.at, 2)))
+
+
+@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.parametrize("at", ["atlanta", ["atlanta", "dallas"]])
+def test_new_code_with_the_same_predicate_begins_at_the_watermark(fabric, at):
+    readings = fabric.channel("readings", Reading)
+    marked = readings.derive(Marks, at=at)
+    with marked.subscribe(timeout=30) as events:
+        with readings.supplier() as supplier:
+            supplier.publish_batch([Reading("oslo", time, 2) for time in (9, 12, 3, 11, 6, 20)])
+            supplier.flush(acknowledged=True)
+            marked.upgrade(MarksEven)
+            supplier.publish_batch([Reading("oslo", time, 2) for time in (14, 13)])
+        readings.close()
+        found = [(event.content.site, event.content.at) for event in events]
+    assert found == [("old", 3), ("old", 6), ("old", 9), ("new", 12), ("new", 14), ("new", 20)]
+    assert not marked.gaps()

@@ -106,3 +106,14 @@ def test_a_thinned_offer_is_parsed_again_for_a_watermark_that_begins_within_it()
     assert not list(partition.inputs(outlet)) and not taken.done()
     outlet.open(FlowSpec(3, 1, "here", 8, "there", subscriber="z", interest=interest))
     assert not list(partition.inputs(outlet)) and taken.result(0) is False
+
+
+def test_a_block_in_which_a_watermark_begins_is_not_thinned_when_it_is_read_again():
+    outlet = Outlet(1, "c", "s", lambda flow, item: None)
+    interest, begins = Interest(tracked=Tracked(Interest(), Tracking("n"))), {"s": (7, 50)}
+    outlet.open(FlowSpec(2, 1, "here", 9, "there", interest, subscriber="y", thins_after=begins))
+    partition = Partition("c", "s", Cursor(stream=7), lambda: 0.0, lambda: None)
+    partition.see(outlet)
+    assert partition.demand == {Interest()}
+    partition.cursor = Cursor(stream=7, seq=100)
+    assert partition.demand == {interest}

@@ -213,3 +213,33 @@ def test_an_embedded_fabric_is_killed_at_random_moments(tmp_path, own_log, keep,
             once(fabric, number, *each, keep=keep)
         assert logged(fabric) == (list(accumulate(amounts)) if keep else ended)
         assert not own_log or logged(fabric, "orders") == amounts
+
+
+@pytest.mark.parametrize("own_log", [True, False])
+def test_a_batch_that_a_later_one_has_overtaken_is_a_gap(fabric, tmp_path, own_log):
+    deploy(fabric, tmp_path, own_log)
+    orders = fabric.channel("orders")
+    assert [once(fabric, n, 1, 2) for n in (1, 2, 5, 1, 2, 5)] == [2, 2, 2, 0, 0, 0]
+    assert once(fabric, 3) == 0 and not orders.gaps()
+    assert once(fabric, 4, 1, 2) == 0
+    found = [(e.cause, e.supplier, e.first, e.last) for e in orders.gaps()]
+    assert found == [("overtaken", "job", 5 << 32, (5 << 32) + 1)]
+
+
+class Mended(Closes):
+    def enqueue(self, event):
+        Totals.enqueue(self, event)
+
+
+def test_a_batch_ends_the_stream_of_a_stopped_filter(fabric, tmp_path):
+    orders = fabric.channel("orders", Order)
+    orders.log(tmp_path / "orders", at="atlanta")
+    totals = orders.derive(Closes, at="atlanta")
+    once(fabric, 0, 5, keep=True)
+    once(fabric, 1, 0, keep=True)
+    until(lambda: totals.errors)
+    once(fabric, 2, 1)
+    totals.upgrade(Mended)
+    with totals.subscribe(timeout=30) as events:
+        once(fabric, 3, 7)
+        assert next(e.content.cents for e in events if e.seq >> 32 == 4) == 7

@@ -167,6 +167,7 @@ class Outlet(Retention):
             right=spec.right,
             member=spec.member,
             passed=passed,
+            thins_after=spec.thins_after,
         )
         self.before.pop(spec.subscriber, None)
         self.has_retained |= retains or spec.recovers
@@ -459,6 +460,9 @@ class Outlet(Retention):
                 return
             item = part
         tracked, name = subscriber.interest.tracked or subscriber.interest.paced, subscriber.name
+        if isinstance(item, Chunk) and subscriber.interest.paced and subscriber.thins_after:
+            early, _ = split(item, subscriber.thins_after.get(supplier, NOWHERE), self.by_seq)
+            tracked = tracked if early is None else subscriber.interest.tracked
         # A numbered batch is known again by its offset, so it stays whole.
         if tracked is None or not isinstance(item, Chunk) or is_numbered(item.upto):
             if self.progress:

@@ -70,6 +70,7 @@ class Subscriber:
     rank: int = 0  # higher than those of the subscribers that came before it
     passed: Offsets = field(default_factory=dict)  # what shared streams have freed of `retained`
     on_its_way: Offsets | None = None  # by its flow before a relay's: see `reclaim.py`
+    thins_after: Offsets = field(default_factory=dict)  # see `FlowSpec`
 
     def open_flow(self, supplier: str) -> OutFlow | None:
         """Its flow, if a supplier's events can leave by that at once, and unchecked."""
