@@ -97,7 +97,7 @@ def restore(
         bool, typer.Option("--set-aside", help="Move conflicting files into a folder.")
     ] = False,
     logs_only: Annotated[
-        bool, typer.Option("--logs-only", help="Skip the database, as for additional brokers.")
+        bool, typer.Option("--logs-only", help="Skip the database, and give no DATA.")
     ] = False,
     check: Annotated[
         bool, typer.Option("--check", help="Only verify the backup, and show what it holds.")

@@ -4,23 +4,31 @@ Nothing is retained for a sink that ends, which a source would take for an ackno
 commits wait while a closed sink still writes. If the sink gives up and was the only consumer, the
 source stops without a commit, and reads those events again for the next consumer. Otherwise the
 source continues, and the sink has a gap.
+
+A program that deploys a job again derives its filters before it adds its sink. So a source that has
+lost its last sink does not read for filters alone until that program has had time to add one.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Hashable, Iterator, Sequence
 from functools import partial
 
+from msgspec.msgpack import encode
+
 from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded
-from activebroker.core.timeouts import LOG_LAST_WRITE_TIMEOUT
+from activebroker.core.timeouts import EXPECTED_SINK_TIMEOUT, LOG_LAST_WRITE_TIMEOUT
 from activebroker.directory.engine import gaps
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Root
 from activebroker.directory.model.output_progress import first_unsaved
 from activebroker.directory.model.roles import Keeper, Log, Sink
+from activebroker.directory.persistence.format import FLAG, LACKS_SINK
 from activebroker.protocol.orders import AwaitStageEnd, Undeploy
+from predicate_extract import FALSE
 
 log = logging.getLogger(__name__)
 
@@ -80,9 +88,48 @@ def awaits_sink(context: Context, root: Root) -> bool:
     below = {each.name for each in context.graph.subtree(root) if not each.closed}
     if root.name in context.held_roots or any(below.intersection(e.channels) for e in expected):
         return True
-    return any(root.name in each.roots for each in expected) and not any(
-        isinstance(inlet.makes, Sink | Log | Keeper | None) for _, inlet in _inlets(context, root)
-    )
+    return any(root.name in each.roots for each in expected) and not _has_consumer(context, root)
+
+
+def sinks_removed(context: Context, tops: Sequence[Channel]) -> None:
+    """These channels are about to leave the topology, with the sinks and logs below them."""
+    sinks = (each for each in context.graph.subtree(*tops) if isinstance(each, Sink | Log))
+    for root in (root for sink in sinks for root in upstream(sink) if root.sources):
+        context.records.put(FLAG, root.name, LACKS_SINK, encode(True))
+
+
+def awaits_next_sink(context: Context, root: Root) -> bool:
+    """Whether a channel's sources have lost their last sink, and its successor may be coming."""
+    if LACKS_SINK not in context.records.of(FLAG, root.name):
+        return False
+    if not _is_wanted(root):
+        root.sink_due = math.inf
+    elif root.sink_due == math.inf:
+        root.sink_due = context.now + EXPECTED_SINK_TIMEOUT
+        context.set_timer(("sources", root.name), EXPECTED_SINK_TIMEOUT)
+    if context.now + 1e-6 >= root.sink_due or _has_consumer(context, root):
+        _expect_no_sink(context, root)
+    return LACKS_SINK in context.records.of(FLAG, root.name)
+
+
+def source_asked(context: Context, root: Root) -> None:
+    """A program adds or resumes a source. If filters want events by now, its job is complete."""
+    if _is_wanted(root):
+        _expect_no_sink(context, root)
+
+
+def _expect_no_sink(context: Context, root: Root) -> None:
+    root.sink_due = -math.inf
+    context.records.delete(FLAG, root.name, LACKS_SINK)
+
+
+def _is_wanted(root: Root) -> bool:
+    interests = (each.interest for each in root.inlets.values())
+    return any(FALSE not in (each.predicate, each.further) for each in interests)
+
+
+def _has_consumer(context: Context, root: Root) -> bool:
+    return any(isinstance(e.makes, Sink | Log | Keeper | None) for _, e in _inlets(context, root))
 
 
 def _report_passed(context: Context, root: Root, sink: Sink) -> None:

@@ -115,6 +115,8 @@ class Sources:
             is_there = body.at in (None, at)
             warning = "" if is_there else connector_stays("Source", source.stored.spec, at, body.at)
         failure_reports.watch(self._context, channel, body.node)
+        if not body.again:
+            source_holds.source_asked(self._context, channel)
         if body.at is None:
             source.holder = self._members.get(body.node)
             self._store(source, at=body.node)
@@ -182,6 +184,8 @@ class Sources:
         if body.paused is not None:
             outcome = source.stored.outcome if body.paused else None
             self._store(source, paused=body.paused, outcome=outcome)
+            if not body.paused:
+                source_holds.source_asked(self._context, source.channel)
         if body.removed:
             source.removed = True
             self._records.delete(SOURCE, source.channel.name, source.name)
@@ -259,6 +263,9 @@ class Sources:
         run, stored = source.run, source.stored
         ends = source.removed or source.channel.closed
         is_idle = source_holds.awaits_consumer(self._context, source.channel) or stored.paused
+        # Without stored positions, a source could lose more by stopping.
+        if source_holds.awaits_next_sink(self._context, source.channel) and self._cursors(source):
+            is_idle = True
         place = None if ends or is_idle or stored.outcome else self._place(source)
         if run is not None and (place != run.member or source.is_void):
             self._stop(source)

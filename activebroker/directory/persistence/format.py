@@ -29,6 +29,7 @@ SUBSCRIBER, ABSENT, RETURNED, SHARED = "subscriber", "absent", "returned", "shar
 CUT = "cut"
 END = "end"  # see `Root.ends`
 FLAG, KEEPS_PLACE, UNSAVED = "flag", "keeps place", "unsaved"  # a kind, and its names
+LACKS_SINK = "lacks sink"  # a flag of a channel with sources; see `engine/source_holds.py`
 UNFILTERED = "unfiltered"
 OPEN, INTERRUPTED, LENGTH = "open", "interrupted", "length"  # see `engine/stream_records.py`
 RETAINED_END, MISSED_END = "retained end", "missed end"  # see `recovery/missed_ends.py`

@@ -155,6 +155,7 @@ class Teardown:
     def discard(self, tops: Sequence[Channel]) -> Change[None]:
         """Take closed channels and all below them out of the topology."""
         supplying = {top.root: [each.node for each in top.root.outlets.values()] for top in tops}
+        source_holds.sinks_removed(self._context, tops)
         for top in tops:
             if isinstance(top, Derived):
                 bequeath(self._graph, top)

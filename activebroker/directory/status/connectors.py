@@ -103,6 +103,7 @@ def _of_source(context: Context, source: Source, activity: Activity | None) -> A
         return structs.replace(stored.outcome, run=0)
     if stored.paused:
         return structs.replace(known, state="paused", error="", run=0)
-    if source.channel.idle_subscribers is not None or awaits_sink(context, source.channel):
+    is_idle = source.channel.idle_subscribers is not None or source.channel.sink_due > context.now
+    if is_idle or awaits_sink(context, source.channel):
         return structs.replace(known, state="waiting", error="", run=0)
     return structs.replace(known, state="retrying", error=f"It waits for {stored.at!r}.", run=0)

@@ -13,6 +13,7 @@ import numpy as np
 
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import EventRefused, LateEvent
+from activebroker.core.streams import suffix_of
 from activebroker.events import Batch
 from activebroker.events.json_fields import json_fields
 from activebroker.events.paths import has_json_columns, path_of
@@ -177,7 +178,9 @@ class OperatorRunner(AlignedRunner):
             return
 
         def describe() -> tuple[str, str]:
-            if mark:
+            if suffix_of(batch.supplier):
+                why = "It is a replayed dead letter of a filter above, and its time has passed."
+            elif mark:
                 why = (
                     f"It is behind its supplier's watermark, "
                     f"{timing.scale.value(released.keys[index].item())}, and lateness is "

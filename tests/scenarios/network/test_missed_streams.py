@@ -16,6 +16,7 @@ from test_table_versions import Shop
 
 from activebroker.core.timeouts import STOPPED_FILTER_TIMEOUT
 from activebroker.directory.engine import stream_records
+from activebroker.directory.persistence import format
 from activebroker.directory.recovery import missed_ends
 from activebroker.filters import FilterSpec, KeyedFilter, analyse, pack
 from activebroker.filters.shipping.next_version import pack_successor
@@ -295,3 +296,4 @@ def test_the_stored_records_are_read():
     assert missed_ends.due(context, channel) == {"gone": (6, 1), "job": (3, (4 << 32) - 1)}
     assert not any(scene.ask("hub", BeginBatch("x", "job", number, 2, 1)) for number in (1, 2))
     assert [(e.cause, e.first) for e in scene.ask("hub", ReadGaps("x"))] == [("overtaken", 2 << 32)]
+    assert format.LACKS_SINK in context.records.of(format.FLAG, "x")

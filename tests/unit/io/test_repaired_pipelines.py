@@ -8,6 +8,7 @@ from memory_for_tests import Order, System, orders, until
 from test_positions_behind_sinks import Job
 
 import activebroker as ab
+from activebroker.directory.engine import source_holds
 
 
 class Copies(ab.KeyedFilter):
@@ -116,3 +117,53 @@ def test_a_source_waits_until_it_has_another_consumer(tmp_path, monkeypatch):
         copies.upgrade(Copies)
         (gap,) = copies.gaps()
         assert topic.acknowledged == {"0": 6} and gap.first <= 3 and gap.last in (5, None)
+
+
+def append(path, numbers):
+    with path.open("a") as file:
+        file.writelines(f'{{"card": "a", "cents": {n}}}\n' for n in numbers)
+
+
+def copied(order):
+    return Order(order.card, order.cents)
+
+
+@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.parametrize("closed", ["first", "second", "sink"])
+def test_a_job_that_is_deployed_again_misses_no_record(tmp_path, closed):
+    def deploy():
+        steps = {"first": rows.map(copied, name="first", keep=True)}
+        steps["second"] = steps["first"].map(copied, name="second", keep=True)
+        return steps | {"sink": steps["second"].add_sink(target.sink(), name="sink")}
+
+    target, path = System(), tmp_path / "rows.jsonl"
+    append(path, range(3))
+    with ab.Fabric(data=tmp_path / "data") as fabric:
+        rows = fabric.channel("rows", Order)
+        steps, source = deploy(), rows.add_source(path, follow=True)
+        until(lambda: len(target.written) == 3)
+        steps[closed].close()
+        append(path, range(3, 6))
+        rows.derive(Copies)  # it wants every record
+        until(lambda: source.status()["state"] == "waiting")
+        deploy()
+        until(lambda: len(target.written) == 6)
+        assert [each.cents for each in target.written] == [*range(6)]
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("resumes", [False, True])
+def test_filters_without_a_sink_get_their_records_in_the_end(tmp_path, monkeypatch, resumes):
+    monkeypatch.setattr(source_holds, "EXPECTED_SINK_TIMEOUT", 600.0 if resumes else 0.2)
+    target, path = System(), tmp_path / "rows.jsonl"
+    append(path, range(3))
+    with ab.Fabric() as fabric:
+        rows = fabric.channel("rows", Order)
+        sink, source = rows.add_sink(target.sink()), rows.add_source(path, follow=True)
+        until(lambda: len(target.written) == 3)
+        sink.close()
+        append(path, range(3, 6))
+        failing = rows.derive(Broken)
+        if resumes:
+            source.resume()
+        until(lambda: failing.errors)
