@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -13,7 +14,7 @@ from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events.batch import Batch, JsonBatch, Mask
 from activebroker.events.columns.json_field import MISSING, TYPES, UNKNOWN, UNREADABLE, JsonField
 from activebroker.events.columns.json_rows import JsonRows, Members
-from activebroker.events.columns.json_text import MOST_DEPTH, is_json, offsets_of
+from activebroker.events.columns.json_text import MOST_DEPTH, is_json, offsets_of, payload
 from activebroker.events.columns.partial import PartialJson
 from activebroker.events.types import JSON, EventType
 from predicate_extract.algebra.projection import Path
@@ -23,6 +24,7 @@ __all__ = ["MISSING", "UNREADABLE", "JsonField", "json_batch", "json_fields", "m
 _MOST_GROWTH = 6  # of a character that is written as an escape
 # Finds each text with a number that is not finite, or with a lone surrogate.
 _SUSPECT = r"NaN|Infinity|\\u[dD][89a-fA-F]|[:,\[]\s*-?[0-9.]+[eE]\+?[0-9]{3}|[0-9]{100}"
+_LONGEST_FINITE = 308  # bytes; only an exponent makes a shorter number infinite
 
 
 def json_fields(batch: Batch, paths: Iterable[Path]) -> dict[Path, JsonField]:
@@ -63,7 +65,9 @@ def misfits(batch: Batch) -> Mask | None:
     rows = batch._json_rows()
     if rows.members is not None:
         return None
-    found: Mask = pc.match_substring_regex(rows.base, _SUSPECT).to_numpy(False).copy()
+    found = np.zeros(len(batch), np.bool_)
+    if len(some := _with_rare_bytes(rows.base)):
+        found[some] = pc.match_substring_regex(rows.base.take(some), _SUSPECT).to_numpy(False)
     if (np.diff(offsets_of(rows.base)) > 2 * MOST_DEPTH).any():
         found |= sum(pc.count_substring(rows.base, each).to_numpy() for each in "[{") >= MOST_DEPTH
     unreadable = rows.fields([()])[()].unreadable
@@ -75,6 +79,20 @@ def misfits(batch: Batch) -> Mask | None:
     if unreadable is not None:
         found |= unreadable
     return found if found.any() else None
+
+
+def _with_rare_bytes(texts: pa.Array) -> npt.NDArray[np.int64]:
+    """The rows that may have what `_SUSPECT` looks for, at a fraction of its cost."""
+    data, offsets = payload(texts).to_pybytes(), offsets_of(texts)
+    octets = np.frombuffer(data, np.uint8)
+    is_digit = octets - np.uint8(ord("0")) < 10
+    places = [(is_digit[:-1] & (octets[1:] | np.uint8(32) == ord("e"))).nonzero()[0]]
+    for word in (b"\\u", b"Na", b"In"):
+        if word[:1] in data:
+            places.append(((octets[:-1] == word[0]) & (octets[1:] == word[1])).nonzero()[0])
+    found = np.diff(offsets) > _LONGEST_FINITE
+    found[offsets.searchsorted(np.concatenate(places) + offsets[0], "right") - 1] = True
+    return found.nonzero()[0]
 
 
 def _members(members: Mapping[str, Any]) -> Members:

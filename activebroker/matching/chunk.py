@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Any
 
@@ -125,10 +126,12 @@ def cut(chunk: Chunk, nbytes: float, by_seq: bool) -> tuple[Chunk, Chunk | None]
 
 
 def rows_in(batch: Batch, nbytes: float) -> int:
-    """How many rows of a batch have about so many bytes; one at least."""
+    """How many rows of a batch have at most about so many bytes; one at least. The batch is divided
+    evenly, since a small rest would cost each later hop as much as a full part."""
     if nbytes >= batch.nbytes:
         return batch.num_rows
-    return max(1, int(batch.num_rows * nbytes / batch.nbytes))
+    most = max(1, int(batch.num_rows * nbytes / batch.nbytes))
+    return math.ceil(batch.num_rows / math.ceil(batch.num_rows / most))
 
 
 def taken(chunk: Chunk, rows: Sequence[int] | np.ndarray, batch: Batch, certain: bool) -> Chunk:

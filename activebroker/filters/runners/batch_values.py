@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import repeat
 from typing import Any
 
 import numpy as np
@@ -16,8 +15,7 @@ import pyarrow as pa
 from activebroker.events import Batch
 from activebroker.events.json_fields import JsonField, json_fields
 from activebroker.filters.runners.json_terms import access_of, is_numbers, last_step, on_numbers
-from activebroker.filters.tables.join import READS, Joined, Rows, as_dict, join
-from activebroker.filters.tables.table import Table
+from activebroker.filters.tables.join import READS, Joined, Joiner, Rows, as_dict
 from predicate_extract import Call, Const, Field, Predicate, Term
 from predicate_extract.algebra.predicate import And, Compare, Defined, In, IsNull, Not, Or, Truthy
 from predicate_extract.algebra.projection import Path
@@ -25,13 +23,14 @@ from predicate_extract.algebra.transforms import names_table, table_of
 from predicate_extract.backends.values import Values, as_arrow, as_list, constant, taken
 
 _LEFT, _RIGHT = Field(("left",)), Field(("right",))
+_is_none = partial(operator.is_, None)
 
 
 class BatchValues(Values):
     """With a `json` batch, the `rows` are row numbers in it. Each term is computed once, also for
     the parts that `take` makes."""
 
-    def __init__(self, rows: Any, tables: Mapping[str, Table], json: Batch | None = None) -> None:
+    def __init__(self, rows: Any, tables: Mapping[str, Joiner], json: Batch | None = None) -> None:
         super().__init__(rows)
         self.json, self._tables = json, tables
         self._known: dict[Term, Any] = {}
@@ -63,7 +62,7 @@ class BatchValues(Values):
             return as_list(_plain(found))
         if distinct:
             return list(map(as_dict, found.used()))
-        return as_list(_plain(found.map(self, as_dict).column()))
+        return as_list(_plain(found.map(self, "dict", as_dict).column()))
 
     def _value(self, term: Term) -> Any:
         if (found := self._known.get(term)) is None:
@@ -100,13 +99,12 @@ class BatchValues(Values):
     def _lookup(self, name: str, term: Call) -> Joined:
         table, key, *default = term.args
         if term == (get := Call("get", (table, key, Const(None)))):
-            return join(self._tables[name], self.of(key), self)
+            return self._tables[name].join(self.of(key), self)
         found: Joined = self._value(get)
         if default:
             other = constant(*default)
-            return Joined([other if row is None else row for row in found.distinct], found.codes)
-        absent = np.fromiter(map(operator.is_, found.distinct, repeat(None)), np.bool_)
-        self.doubt(absent[found.codes])
+            return found.map(self, f"or {other!r}", lambda row: other if row is None else row)
+        self.doubt(found.map(self, "IsNull", _is_none).column())
         return found
 
     def _call(self, term: Call) -> Any:
@@ -146,9 +144,10 @@ class BatchValues(Values):
                 self._value(of)
                 return pa.repeat(True, count)
             case IsNull(of) | Truthy(of):
-                run: Any = bool if isinstance(test, Truthy) else partial(operator.is_, None)
+                run: Any = bool if isinstance(test, Truthy) else _is_none
                 if isinstance(found := self._value(of), Joined):
-                    return pa.array(np.array(found.map(self, run).distinct, np.bool_)[found.codes])
+                    answers = _plain(found.map(self, type(test).__name__, run).column())
+                    return pa.array(answers, pa.bool_()).fill_null(False)
                 return self._atom(type(test)(_LEFT), left=of)
             case In(item):
                 return self._atom(replace(test, item=_LEFT), left=item)

@@ -27,6 +27,7 @@ from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.shipping.expressions import kind_at, unpacked
 from activebroker.filters.shipping.signed_envelope import Envelope
+from activebroker.filters.tables.join import Joiner
 from activebroker.filters.tables.table import Table
 from predicate_extract import TRUE, Field, PredicateFormatError, Term
 from predicate_extract.algebra import projection
@@ -48,9 +49,10 @@ class Transformer:
     ) -> None:
         """Raises ValueError unless it has the `tables` that the expressions read."""
         exact = unpacked(envelope.transform)
-        self._tables: dict[str, Table] = {}
+        self._tables: dict[str, Joiner] = {}
         for name in exact.tables():
-            (self._tables[name],) = {e.type.cls: e for e in tables if e.name == name}.values()
+            (table,) = {e.type.cls: e for e in tables if e.name == name}.values()
+            self._tables[name] = Joiner(table)
         self._cases, self._envelope, self._output = exact.cases, envelope, output
         self._kind, self._room = kind_at(output), MOST_OF_MEMBERS if envelope.author else MOST_BYTES
         outputs = [case.output for case in exact.cases]

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from itertools import repeat
 from operator import getitem
 from typing import Any
@@ -15,8 +16,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from activebroker.core.limits import MAX_BATCH_BYTES
-from activebroker.events.columns.json_field import JsonField
+from activebroker.events.columns.json_field import JsonField, Mask
 from activebroker.events.columns.json_text import is_json
+from activebroker.filters.tables.index import Contents
 from activebroker.filters.tables.table import Table
 from predicate_extract.algebra.functions import FUNCTIONS
 from predicate_extract.backends.values import Values, as_arrow, as_list
@@ -25,14 +27,25 @@ Rows = npt.NDArray[np.int64]
 READS = "item", "get", "getattr", "keys", "contains"  # the functions that read a table's row
 _OF_DICTS: dict[str, Callable[..., Any]] = {"item": getitem, "get": dict.get}
 _SCALARS = frozenset((str, int, float, bool))
+MOST_KEPT = 1 << 18  # rows of a table whose columns a reader keeps
+
+
+@dataclass(frozen=True, slots=True)
+class Distinct:
+    """The values that the rows of a join share, and what was computed of them. The values belong to
+    the table, and must not be changed."""
+
+    items: list[Any]
+    raises: Mask | None = None  # the items whose computation has raised
+    derived: dict[str, Distinct] = field(default_factory=dict)
+    columns: list[Any] = field(default_factory=list)  # the result of `_column`, once it is known
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """A value for each distinct key, and each row's place among them. The values belong to the
-    table, and must not be changed."""
+    """Distinct values, and each row's place among them."""
 
-    distinct: list[Any]
+    distinct: Distinct
     codes: Rows
 
     def __len__(self) -> int:
@@ -43,48 +56,66 @@ class Joined:
 
     def used(self) -> list[Any]:
         """The distinct values that some row has."""
-        return [self.distinct[code] for code in np.bincount(self.codes).nonzero()[0].tolist()]
+        items = self.distinct.items
+        return [items[code] for code in np.bincount(self.codes).nonzero()[0].tolist()]
 
-    def map(self, values: Values, function: Callable[..., Any], *constants: Any) -> Joined:
-        """Apply a function once for each key. Rows on which it raises are unsure in `values`."""
-        by_key = Values([])
-        made = by_key.each(function, self.distinct, *map(repeat, constants))
-        if by_key.unsure:
-            values.doubt(np.isin(self.codes, list(by_key.unsure)))
-        return Joined(made, self.codes)
+    def map(self, values: Values, name: str, function: Callable[[Any], Any]) -> Joined:
+        """Apply a function once for each value; `name` identifies it. Rows on which it raises are
+        unsure in `values`."""
+        return self._derive(values, name, lambda by_key, items: by_key.each(function, items))
 
     def read(self, values: Values, name: str, *constants: Any) -> Joined:
         """`map` with one of the `READS`."""
-        classes, run = set(map(type, self.distinct)) - {dict, type(None)}, FUNCTIONS[name].run
-        if name == "getattr" or not classes:
-            return self.map(values, _OF_DICTS.get(name, run), *constants)
-        fields = getattr(classes.pop(), "__field_names__", {})
-        if classes or name not in _OF_DICTS or (field := fields.get(constants[0])) is None:
-            return self.map(values, as_dict).map(values, run, *constants)
-        # Its attribute is the item, except for None, which may stand for an absent key.
-        made = list(map(getattr, self.distinct, repeat(field), repeat(None)))
-        if _SCALARS.issuperset(map(type, made)):
-            return Joined(made, self.codes)
-        return Joined(list(zip(made, self.distinct, strict=True)), self.codes).map(
-            values, lambda e: e[0] if type(e[0]) in _SCALARS else run(as_dict(e[1]), *constants)
-        )
+        return self._derive(values, f"{name}{constants!r}", partial(_read, name, constants))
+
+    def _derive(
+        self, values: Values, name: str, compute: Callable[[Values, list[Any]], list[Any]]
+    ) -> Joined:
+        if (made := self.distinct.derived.get(name)) is None:
+            items, raises = compute(by_key := Values([]), self.distinct.items), None
+            if by_key.unsure:
+                raises = np.isin(np.arange(len(items)), list(by_key.unsure))
+            made = self.distinct.derived[name] = Distinct(items, raises)
+        if made.raises is not None:
+            values.doubt(made.raises[self.codes])
+        return Joined(made, self.codes)
 
     def column(self) -> pa.Array | JsonField | list[Any]:
         """The value of each row. Raises MemoryError if no batch could hold them."""
-        try:
-            array = as_arrow(self.distinct)
-        except (ValueError, OverflowError):
-            if set(map(type, self.distinct)) <= {int, float, type(None)} and is_json(self.distinct):
-                return JsonField.of(self.distinct).take(self.codes)
-            self._check(np.fromiter(map(len, map(repr, self.distinct)), np.int64))
-            return list(map(self.distinct.__getitem__, self.codes.tolist()))
-        if array.type == pa.string():
-            self._check(pc.binary_length(array).fill_null(0).to_numpy())
-        return array.take(self.codes)
-
-    def _check(self, sizes: Rows) -> None:
-        if sizes[self.codes].sum(dtype=np.int64) > MAX_BATCH_BYTES:
+        if not (known := self.distinct.columns):
+            known += _column(self.distinct.items)
+        column, sizes = known
+        if sizes is not None and sizes[self.codes].sum(dtype=np.int64) > MAX_BATCH_BYTES:
             raise MemoryError("the rows of the table are too large to join in one batch")
+        if isinstance(column, list):
+            return list(map(column.__getitem__, self.codes.tolist()))
+        return column.take(self.codes)
+
+
+def _read(name: str, constants: tuple[Any, ...], by_key: Values, rows: list[Any]) -> list[Any]:
+    classes, run = set(map(type, rows)) - {dict, type(None)}, FUNCTIONS[name].run
+    if name == "getattr" or not classes:
+        return by_key.each(_OF_DICTS.get(name, run), rows, *map(repeat, constants))
+    fields = getattr(classes.pop(), "__field_names__", {})
+    if classes or name not in _OF_DICTS or (attribute := fields.get(constants[0])) is None:
+        return by_key.each(lambda row: run(as_dict(row), *constants), rows)
+    # Its attribute is the item, except for None, which may stand for an absent key.
+    made = list(map(getattr, rows, repeat(attribute), repeat(None)))
+    return by_key.each(
+        lambda it, row: it if type(it) in _SCALARS else run(as_dict(row), *constants), made, rows
+    )
+
+
+def _column(items: list[Any]) -> tuple[pa.Array | JsonField | list[Any], Rows | None]:
+    """The items in their most compact form, and their sizes if these vary."""
+    try:
+        array = as_arrow(items)
+    except (ValueError, OverflowError):
+        if set(map(type, items)) <= {int, float, type(None)} and is_json(items):
+            return JsonField.of(items), None
+        return items, np.fromiter(map(len, map(repr, items)), np.int64)
+    is_text = array.type == pa.string()
+    return array, pc.binary_length(array).fill_null(0).to_numpy() if is_text else None
 
 
 def as_dict(row: Any) -> Any:
@@ -92,25 +123,57 @@ def as_dict(row: Any) -> Any:
     return {} | row if hasattr(type(row), "__shape__") else row
 
 
-def join(table: Table, keys: pa.Array | list[Any], values: Values) -> Joined:
-    """`table.get` of each key, at the filter's version. Rows on which that raises are unsure."""
-    coded = _coded(keys)
-    with suppress(Exception):  # a key that no row could have, or a row that cannot be decoded
-        return Joined(table._shared_rows(coded.distinct), coded.codes)
-    found: dict[int, Any] = {}
-    for cls in set(map(type, coded.distinct)):
-        alike = [key for key in coded.distinct if type(key) is cls]
-        with suppress(Exception):
-            found.update(zip(map(id, alike), table._shared_rows(alike), strict=True))
-    return coded.map(values, lambda key: found[id(key)] if id(key) in found else table.get(key))
+class Joiner:
+    """Looks keys up in one table, for one filter.
+
+    Once it has looked up as many keys as the table has rows, it keeps all rows as its `Distinct`.
+    What the filter reads of them is then computed once, and not for each batch.
+    """
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self._contents: Contents | None = None
+        self._kept = Distinct([None])  # the row -1, and then those of `_contents` by number
+        self._keys = 0  # that were looked up without it
+
+    def join(self, keys: pa.Array | list[Any], values: Values) -> Joined:
+        """`table.get` of each key, at the filter's version. Rows that raise are unsure."""
+        distinct, codes = _coded(keys)
+        with suppress(Exception):  # a key that no row could have, or a row that cannot be decoded
+            return self._join(distinct, codes)
+        table, found = self._table, dict[int, Any]()
+        for cls in set(map(type, distinct)):
+            alike = [key for key in distinct if type(key) is cls]
+            with suppress(Exception):
+                contents, rows = table._find_all(alike)
+                found.update(zip(map(id, alike), contents.shared(rows), strict=True))
+        return Joined(Distinct(distinct), codes).map(
+            values, "get", lambda key: found[id(key)] if id(key) in found else table.get(key)
+        )
+
+    def _join(self, keys: list[Any], codes: Rows) -> Joined:
+        contents, rows = self._table._find_all(keys)
+        if contents is not self._contents:
+            self._contents, self._kept = contents, Distinct([None])
+        places = np.fromiter(rows, np.int64, len(rows)) + 1
+        if is_new := places.max(initial=0) >= len(self._kept.items):
+            self._keys += len(keys)
+            if (count := contents.index.starts[-1]) <= min(self._keys, MOST_KEPT):
+                self._keys = 0
+                with suppress(Exception):  # a row that cannot be decoded fails only its lookups
+                    self._kept, is_new = Distinct(contents.shared([*range(-1, count)])), False
+        if is_new:
+            return Joined(Distinct(contents.shared(rows)), codes)
+        return Joined(self._kept, places[codes])
 
 
-def _coded(keys: pa.Array | list[Any]) -> Joined:
+def _coded(keys: pa.Array | list[Any]) -> tuple[list[Any], Rows]:
+    """The distinct keys, and each row's place among them."""
     if not isinstance(keys, list):
         encoded = keys.dictionary_encode(null_encoding="encode")
-        return Joined(as_list(encoded.dictionary), encoded.indices.to_numpy())
+        return as_list(encoded.dictionary), encoded.indices.to_numpy()
     try:  # equal keys, such as 1 and 1.0, find the same row
         places = {key: place for place, key in enumerate(dict.fromkeys(keys))}
     except TypeError:
-        return Joined(keys, np.arange(len(keys)))
-    return Joined(list(places), np.fromiter(map(places.__getitem__, keys), np.int64, len(keys)))
+        return keys, np.arange(len(keys))
+    return list(places), np.fromiter(map(places.__getitem__, keys), np.int64, len(keys))

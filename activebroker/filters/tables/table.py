@@ -17,6 +17,7 @@ from activebroker.filters.event_time.settings import PER_SECOND, TimeUnit
 from activebroker.filters.event_time.unit_check import FIRST_DATE, LAST_DATE
 from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.tables.binding import CURRENT_EVENT, LOOKUPS, View
+from activebroker.filters.tables.index import Contents
 from activebroker.filters.tables.reference import SECOND, TableRef, TableSpec, nanoseconds
 from activebroker.filters.tables.store import Pin
 
@@ -106,15 +107,15 @@ class Table(Generic[T_co]):
             return view, view.index.find(key, view.end, time)
         return view, view.find(key, time, self.spec.text)
 
-    def _shared_rows(self, keys: list[Any]) -> list[Any]:
-        """For a filter: `get` of each key, without copies. Raises if one of the lookups would."""
+    def _find_all(self, keys: list[Any]) -> tuple[Contents, list[int]]:
+        """For a filter: the number of each key's row, or -1. Raises if one of the lookups would."""
         lookups = LOOKUPS.get()
         view = (lookups.views.get(self.name) if lookups else None) or self._unbound()
         if view.classes.issuperset(set(map(type, keys)) - {type(None)}):
             rows = view.index.find_all(keys, view.end)
         else:
             rows = [self._find(key, None)[1] for key in keys]
-        return (view.contents.get(self.type.cls) or view.contents_as(self.type)).shared(rows)
+        return view.contents.get(self.type.cls) or view.contents_as(self.type), rows
 
     def _time(self, view: View, at: object) -> int:
         field = self.ref.time or ""

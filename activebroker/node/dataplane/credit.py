@@ -41,7 +41,8 @@ def _chained(plane: Plane, stage: Stage) -> list[InFlow]:
 
 
 def give_back(plane: Plane, flow: InFlow, window: float = math.inf) -> None:
-    if (due := flow.take_credit(plane.context.now, window)) is not None:
+    is_local = flow.source == plane.context.here and window < math.inf
+    if (due := flow.take_credit(plane.context.now, window, is_local)) is not None:
         plane.tell(flow.source, CreditReturned(flow.id, flow.outlet, *due))
 
 

@@ -169,7 +169,9 @@ class FlowControl:
             self._send_waiting(flow, hands_over)
             return
         room = flow.batch_bytes
-        if not flow.elastic:  # a batch may overdraw the credit, by a small part of a step
+        if not (
+            flow.elastic or self._feeds_only_beside(flow)
+        ):  # a batch may overdraw the credit, by a small part of a step
             left = flow.credit - item.nbytes
             room = max(min(left, room) if flow.paced else left, -(-room // STEPS))
         self._fitting = min(self._fitting, room / max(1, item.nbytes))
@@ -185,6 +187,11 @@ class FlowControl:
             flow.waiting.append(item)
         if flow.stalled:
             self._stalled[flow.spec.id] = None
+
+    def _feeds_only_beside(self, flow: OutFlow) -> bool:
+        """Whether the only subscriber is a stage at this node, which cuts batches by itself."""
+        spec = flow.spec
+        return len(self.flows) == 1 and spec.target == spec.source and feeds_stage(spec)
 
     def _is_oversized(self, flow: OutFlow, chunk: Chunk) -> bool:
         """Whether a chunk has to be cut here: a stage does not know the offsets of another stage's

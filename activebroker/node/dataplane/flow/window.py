@@ -39,9 +39,10 @@ class Window:
         self.unpaid -= nbytes
         self.consumed += nbytes
 
-    def take_credit(self, now: float, wanted: float) -> tuple[int, int] | None:
+    def take_credit(self, now: float, wanted: float, local: bool = False) -> tuple[int, int] | None:
         """The credit that is due, and the bytes that a batch should have. `wanted`: the window that
-        its receiver needs, if that is elastic."""
+        its receiver needs, if that is elastic. A `local` flow has no link to keep busy, so a batch
+        may fill more of its window."""
         consumed, seconds = self.consumed, now - self.returned_at
         if STEPS * consumed < self.window and not (
             seconds >= STEP_SECONDS and consumed and (consumed >= TRICKLE_BYTES or self.is_filling)
@@ -56,7 +57,7 @@ class Window:
         credit = max(0, consumed + window - self.window)
         self.window, self.consumed, self.returned_at = window, 0, now
         if self.elastic:
-            return credit, target // STEPS
+            return credit, max(target // STEPS, int(min(wanted / STEPS, target)) if local else 0)
         if seconds == math.inf:  # the first step, which has no beginning
             seconds = STEP_SECONDS
         # After a pause the time says nothing; the next step corrects that.

@@ -74,7 +74,8 @@ class Assembly:
         self.replica: Replica | None = None
         is_relay = isinstance(spec.role, RelayRole)  # and so not among the channel's filters
         self.counters = StageCounters(Counts() if is_relay else outlet.totals)
-        self._pace = Pace(self.operator.has_fixed_time, self.operator.growth)
+        operator = self.operator
+        self._pace = Pace(operator.has_fixed_time, operator.growth, operator.first_bytes)
         self._piece = Piece()  # the work in hand
         if spec.envelope is not None:
             self._equip(spec.envelope)
@@ -194,6 +195,7 @@ class Assembly:
         if not (self.operator.exact or self._pace.is_known):
             return FIRST_CREDIT_BYTES
         piece = self.outlet.room if self.operator.exact else self._pace.limit(self.outlet.room)
+        piece = min(piece, self.operator.most_bytes)
         piece = piece if self.batcher is None else max(piece, self.batcher.least_bytes)
         return STEPS * piece / max(1, min(len(self.inlet.flows), len(self.inbox)))
 

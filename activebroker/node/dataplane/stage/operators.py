@@ -22,7 +22,12 @@ from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.inbox import Item
-from activebroker.node.dataplane.stage.pace import GROWTH, WORK_BYTES
+from activebroker.node.dataplane.stage.pace import (
+    COLUMN_BYTES,
+    FIRST_COLUMN_BYTES,
+    GROWTH,
+    WORK_BYTES,
+)
 from activebroker.node.dataplane.stage.piece import Piece
 from activebroker.protocol import roles
 from activebroker.protocol.flows import StreamEnded
@@ -47,7 +52,8 @@ class Operator:
     varies = False  # a recovery could give it other input, or call its hooks at other times
     cuts: tuple[Cut, ...] | None = None  # of earlier places, if its output depends on such
     has_fixed_time, growth = False, 2  # see `Pace`
-    most_bytes: float = WORK_BYTES  # of a piece of work
+    first_bytes = 1  # of its first piece of work
+    most_bytes: float = WORK_BYTES  # of any
     batches: BatchLimits | None = None  # in which it takes its events
     calls = False  # its runner is offered items: see `CallWindow`
     gets_all = False  # no predicate selects its rows, so their counts have no gaps
@@ -115,8 +121,12 @@ class Filter(Operator):
         self.aligns = self.reorders = envelope.alignment is not None
         if self.aligns:  # its output follows the watermark, and is too rare to renew the room
             self.growth = GROWTH
-        if self.aligns and envelope.findings and envelope.findings.why_python == "":
+        on_columns = envelope.findings is not None and envelope.findings.why_python == ""
+        if self.aligns and on_columns:
             self.has_code = False  # a window of built-in aggregates
+        if on_columns and isinstance(spec.role, roles.FilterRole) and envelope.batches is None:
+            self.growth, self.first_bytes = GROWTH, FIRST_COLUMN_BYTES
+            self.most_bytes = COLUMN_BYTES
         self.commits, self.tables = envelope.commits, envelope.tables
         if spec.spooled and (self.tables or not (self.stateless and spec.sequenced)):
             self.commits = True  # see `spooled_stages.py`

@@ -9,8 +9,10 @@ from __future__ import annotations
 import math
 
 WORK_BYTES = 1 << 20  # that a piece may hold
+# A step on columns takes a fraction of the time for each event, so its fixed costs count more.
+COLUMN_BYTES, FIRST_COLUMN_BYTES = 3 * WORK_BYTES, 64 << 10
 WORK_SECONDS = 0.25  # that it should take
-GROWTH = 16  # times the bytes of the last piece; the first one is a single event
+GROWTH = 16  # times the bytes of the last piece; the first one for code is a single event
 # A Spark job, a model's call or a write to a sink has a fixed time. It may take so many times that,
 # up to so many seconds; smaller pieces would lower its throughput, and would hardly be shorter.
 AMORTISED, LONGEST = 8, 4.0
@@ -20,15 +22,15 @@ class Pace:
     """`has_fixed_time`: see `AMORTISED`. A piece that is larger than the room for its output has at
     most `growth` times the bytes of the last one."""
 
-    def __init__(self, has_fixed_time: bool, growth: int = 2) -> None:
-        self.is_known = False
+    def __init__(self, has_fixed_time: bool, growth: int = 2, first: int = 1) -> None:
+        self.is_known = first > 1
         self.has_fixed_time = has_fixed_time
         self._growth = growth
         self._fixed = 0.0  # seconds
         self._for_byte = 0.0  # and those beyond it
-        self._limit = 1.0  # bytes
+        self._limit = float(first)  # bytes
         self._taken = self._made = 0.0  # bytes, of which each piece with output forgets half
-        self._last = 0  # bytes of the last pieces
+        self._last = first // growth  # bytes of the last pieces
         self._silent = 0  # bytes taken since the last output
 
     def limit(self, room: float) -> float:

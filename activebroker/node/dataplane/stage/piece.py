@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from activebroker.core.streams import suffix_of
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import InFlow, supplier_of
-from activebroker.node.dataplane.stage.inbox import Inbox, Item
+from activebroker.node.dataplane.stage.inbox import Inbox, Item, size_of
 from activebroker.protocol.flows import Mark, StreamEnded
 from activebroker.protocol.specs import Offsets
 
@@ -54,6 +54,8 @@ class Piece:
             if events and isinstance(item, Chunk):
                 share = (events - self.events + 0.5) / max(1, item.batch.num_rows)
                 limit = self.nbytes + share * item.nbytes
+            elif self.events and self.nbytes + size_of(item) > limit:
+                break  # its first rows would remain a batch of their own at each later hop
             flow, item = inbox.take(limit - self.nbytes)
             assert not isinstance(item, Mark)
             self.add(item, flow)
