@@ -169,11 +169,11 @@ class FlowControl:
             self._send_waiting(flow, hands_over)
             return
         room = flow.batch_bytes
-        if not (
-            flow.elastic or self._feeds_only_beside(flow)
-        ):  # a batch may overdraw the credit, by a small part of a step
+        if not flow.elastic:
+            # A batch may overdraw the credit by a step, or by a small part if others would wait.
             left = flow.credit - item.nbytes
-            room = max(min(left, room) if flow.paced else left, -(-room // STEPS))
+            overdraft = room if self._feeds_only_beside(flow) else -(-room // STEPS)
+            room = max(min(left, room) if flow.paced else left, overdraft)
         self._fitting = min(self._fitting, room / max(1, item.nbytes))
         if self._is_oversized(flow, item):
             flow.waiting.append(item)
