@@ -24,6 +24,7 @@ __all__ = ["MISSING", "UNREADABLE", "JsonField", "json_batch", "json_fields", "m
 _MOST_GROWTH = 6  # of a character that is written as an escape
 # Finds each text with a number that is not finite, or with a lone surrogate.
 _SUSPECT = r"NaN|Infinity|\\u[dD][89a-fA-F]|[:,\[]\s*-?[0-9.]+[eE]\+?[0-9]{3}|[0-9]{100}"
+_CACHED = 1 << 17  # bytes that stay in the processor's cache from one step to the next
 _LONGEST_FINITE = 308  # bytes; only an exponent makes a shorter number infinite
 
 
@@ -83,13 +84,15 @@ def misfits(batch: Batch) -> Mask | None:
 
 def _with_rare_bytes(texts: pa.Array) -> npt.NDArray[np.int64]:
     """The rows that may have what `_SUSPECT` looks for, at a fraction of its cost."""
-    data, offsets = payload(texts).to_pybytes(), offsets_of(texts)
-    octets = np.frombuffer(data, np.uint8)
-    is_digit = octets - np.uint8(ord("0")) < 10
-    places = [(is_digit[:-1] & (octets[1:] | np.uint8(32) == ord("e"))).nonzero()[0]]
-    for word in (b"\\u", b"Na", b"In"):
-        if word[:1] in data:
-            places.append(((octets[:-1] == word[0]) & (octets[1:] == word[1])).nonzero()[0])
+    data, offsets, places = payload(texts), offsets_of(texts), [np.empty(0, np.int64)]
+    for start in range(0, len(data), _CACHED):
+        part = data[start : start + _CACHED + 1].to_pybytes()
+        first, second = np.frombuffer(part, np.uint8)[:-1], np.frombuffer(part, np.uint8)[1:]
+        is_rare = (first - np.uint8(ord("0")) < 10) & (second | np.uint8(32) == ord("e"))
+        for word in (b"\\u", b"Na", b"In"):
+            if word[:1] in part:
+                is_rare |= (first == word[0]) & (second == word[1])
+        places.append(is_rare.nonzero()[0] + start)
     found = np.diff(offsets) > _LONGEST_FINITE
     found[offsets.searchsorted(np.concatenate(places) + offsets[0], "right") - 1] = True
     return found.nonzero()[0]

@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 from activebroker.core import decoding
 from activebroker.events.columns.generated import Namespace
 from activebroker.events.columns.json_field import MISSING, ORPHAN, UNREADABLE, JsonField
-from activebroker.events.columns.json_text import loads, object_lines, offsets_of
+from activebroker.events.columns.json_text import loads, offsets_of
 from predicate_extract.algebra.projection import Path
 
 MOST_DIGITS = 4300  # of an integer that Python reads
@@ -70,12 +70,11 @@ class _Parser:
         """A record for each text, and whether all are known to be readable."""
         if self._decoder is None or not _can_skip(texts):
             return list(map(self._by_python, texts.to_numpy(False))), False
-        if (lines := object_lines(texts)) is not None:
-            with suppress(ValueError, RecursionError):
-                if len(records := self._decoder.decode_lines(lines)) == len(texts):
-                    return records, True
+        each = texts.to_numpy(False)
+        with suppress(ValueError, RecursionError):
+            return list(map(self._decoder.decode, each)), True
         records, all_read = [], True
-        for text in texts.to_numpy(False):
+        for text in each:
             try:
                 records.append(self._decoder.decode(text))
             except (ValueError, RecursionError):

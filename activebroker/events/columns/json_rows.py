@@ -32,6 +32,9 @@ from predicate_extract.algebra.projection import Path
 Members: TypeAlias = dict[str, "JsonField | Members"]
 
 MOST_CACHED = 32  # fields of a batch; credit does not count their memory
+# Rows that become objects together. More would leave the processor's cache, and would grow old, so
+# that the garbage collector visits all other objects too.
+PIECE = 512
 
 
 @dataclass(slots=True, eq=False)
@@ -113,7 +116,10 @@ class JsonRows:
             elif self.base is None:
                 self.written = _texts(self.members, self.count)
             else:  # appending to the text would keep a spelling that the Python path does not
-                self.written = dumps_each(self.contents())
+                pieces = (
+                    self.take(slice(at, at + PIECE)) for at in range(0, self.count or 1, PIECE)
+                )
+                self.written = pa.concat_arrays([dumps_each(each.contents()) for each in pieces])
         return self.written
 
     def take(self, rows: Rows, with_cache: bool = False) -> JsonRows:

@@ -22,6 +22,7 @@ from activebroker.events.columns.kinds import KIND, Bind, Kind, Misfit, Origin, 
 from activebroker.events.columns.scalars import Str, encodable
 
 MOST_DEPTH = 200  # of a value that is published: every reader's stack has room for it
+_MANY = 256  # texts, from which on it pays to handle them as lines
 _LARGEST = 10**4300  # Python reads no integer with more digits
 _EXPECTED = "a JSON value (dict, list, str, int, float, bool or None)"
 _decode = msgspec.json.Decoder().decode
@@ -57,16 +58,27 @@ def dumps(value: Any) -> bytes:
 
 def dumps_each(values: list[Any]) -> pa.Array:
     """The column of the texts of values that are all `is_json`."""
+    if len(values) >= _MANY and len(texts := split_lines(_encode_lines(values))) == len(values):
+        return texts  # unless a raw value has a newline
     return pa.array(list(map(_encode, values)), pa.large_binary(), from_pandas=False)
+
+
+def split_lines(lines: bytes) -> pa.Array:
+    """The column of the texts that are each followed by a newline."""
+    ends = (np.frombuffer(lines, np.uint8) == ord("\n")).nonzero()[0]
+    offsets = np.zeros(len(ends) + 1, np.int64)
+    offsets[1:] = ends - np.arange(len(ends))
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(lines.replace(b"\n", b""))]
+    return pa.Array.from_buffers(pa.large_binary(), len(ends), buffers)
 
 
 def load_objects(texts: pa.Array) -> list[Any]:
     """The dict of each text. Raises ValueError for a text that is not a JSON object."""
-    if (lines := object_lines(texts)) is not None:
-        with suppress(ValueError):
-            if len(contents := _decode_lines(lines)) == len(texts):
-                return contents
-    contents = list(map(loads, texts.to_numpy(zero_copy_only=False)))
+    each = texts.to_numpy(zero_copy_only=False)
+    try:
+        contents = list(map(_decode, each))
+    except ValueError:
+        contents = list(map(loads, each))
     if set(map(type, contents)) - {dict}:
         raise ValueError("it is JSON, but not an object")
     return contents
@@ -75,7 +87,7 @@ def load_objects(texts: pa.Array) -> list[Any]:
 def object_lines(texts: pa.Array) -> pa.Buffer | None:
     """The texts as lines, if they are many and each is in braces. No value can then span two
     texts, so the lines have as many values as there are texts only if each text is one object."""
-    if len(texts) < 256:
+    if len(texts) < _MANY:
         return None
     ends, octets = offsets_of(texts), np.frombuffer(texts.buffers()[2] or b"", np.uint8)
     if not np.diff(ends).all():

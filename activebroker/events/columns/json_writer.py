@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.events.columns.json_parser import MOST_DIGITS
-from activebroker.events.columns.json_text import MOST_DEPTH, is_json
+from activebroker.events.columns.json_text import MOST_DEPTH, is_json, offsets_of, split_lines
 
 LEAST_ROWS = 16  # fewer are checked more quickly one by one
 _CLASSES = frozenset[type]((dict, list, str, int, float, bool, NoneType))
@@ -29,20 +29,19 @@ def checked_texts(contents: list[Any]) -> pa.Array | None:
         return None
     if not _has_json_classes(contents, checks_floats=b"null" in lines):  # msgspec's NaN is null
         return None
-    offsets = np.zeros(len(contents) + 1, np.int64)
-    offsets[1:] = (np.frombuffer(lines, np.uint8) == 10).nonzero()[0] - np.arange(len(contents))
-    is_long = offsets[1:] - offsets[:-1] > MOST_DIGITS  # a program can lift Python's limit
-    if not all(is_json(contents[row]) for row in is_long.nonzero()[0].tolist()):
-        return None
-    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(lines.replace(b"\n", b""))]
-    return pa.Array.from_buffers(pa.large_binary(), len(contents), buffers)
+    texts = split_lines(lines)
+    if len(lines) > MOST_DIGITS:  # a program can lift Python's limit
+        is_long = np.diff(offsets_of(texts)) > MOST_DIGITS
+        if not all(is_json(contents[row]) for row in is_long.nonzero()[0].tolist()):
+            return None
+    return texts
 
 
 def _has_json_classes(dicts: list[Any], checks_floats: bool) -> bool:
     """Check the keys and values level by level. msgspec also writes tuples, dates and more."""
     lists: list[Any] = []
     for _ in range(MOST_DEPTH):
-        if not {str}.issuperset(map(type, chain.from_iterable(dicts))):
+        if not {str}.issuperset(map(type, set().union(*dicts))):
             return False
         values = [*chain.from_iterable(map(dict.values, dicts)), *chain.from_iterable(lists)]
         if not (classes := set(map(type, values))) <= _CLASSES:

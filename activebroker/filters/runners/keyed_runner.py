@@ -20,7 +20,7 @@ from activebroker.filters.keyed import KeyedFilter, watermark_of
 from activebroker.filters.runners.join_runner import JoinRunner, Parents, in_its_stream
 from activebroker.filters.runners.keyed_stream import KeyedStream
 from activebroker.filters.runners.late_events import LateEvents
-from activebroker.filters.runners.map_runs import plain_contents
+from activebroker.filters.runners.map_runs import in_pieces, plain_contents
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.output_order import AlignedStream
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
@@ -130,10 +130,14 @@ class KeyedRunner(FilterRunner):
         self.advance(batch.supplier, scale.value(time_in(batch)), result)
 
     def _run(self, batch: Batch, result: RunResult) -> None:
-        self._run_in(self._stream(batch.supplier), batch, result, None)
+        stream = self._stream(batch.supplier)
+        if batch.type.whole is JSON and not self._timed:
+            in_pieces(partial(self._run_in, stream), batch, result)
+        else:
+            self._run_in(stream, batch, result)
 
     def _run_in(
-        self, stream: KeyedStream, batch: Batch, result: RunResult, newest: list[Any] | None
+        self, stream: KeyedStream, batch: Batch, result: RunResult, newest: list[Any] | None = None
     ) -> None:
         self._result = result
         whole = self._payload.own(batch)

@@ -8,14 +8,13 @@ from typing import Any
 
 from activebroker.events import JSON, Batch, Event, EventType, concat
 from activebroker.events.builder import is_bounded, with_columns, with_contents
+from activebroker.events.columns.json_rows import PIECE
 from activebroker.events.columns.json_writer import LEAST_ROWS, checked_texts
 from activebroker.filters.runners.output_limit import collected
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.runners.watch import WATCH
 from activebroker.filters.tables.binding import LOOKUPS
 from activebroker.filters.transforms.map import Map
-
-PIECE = 512  # rows. With more, their objects grow old, and the collector visits a table's rows too
 
 
 def in_pieces(run: Callable[[Batch, RunResult], None], batch: Batch, result: RunResult) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import repeat
 from operator import getitem
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -28,6 +28,7 @@ READS = "item", "get", "getattr", "keys", "contains"  # the functions that read 
 _OF_DICTS: dict[str, Callable[..., Any]] = {"item": getitem, "get": dict.get}
 _SCALARS = frozenset((str, int, float, bool))
 MOST_KEPT = 1 << 18  # rows of a table whose columns a reader keeps
+RECENT = 4  # keys that it keeps for each row of a batch, since each batch hashes them again
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +128,8 @@ class Joiner:
     """Looks keys up in one table, for one filter.
 
     Once it has looked up as many keys as the table has rows, it keeps all rows as its `Distinct`.
-    What the filter reads of them is then computed once, and not for each batch.
+    What the filter reads of them is then computed once, and not for each batch. While the table
+    does not change, it also keeps the rows of recent keys, so that Arrow can look those up.
     """
 
     def __init__(self, table: Table) -> None:
@@ -135,12 +137,13 @@ class Joiner:
         self._contents: Contents | None = None
         self._kept = Distinct([None])  # the row -1, and then those of `_contents` by number
         self._keys = 0  # that were looked up without it
+        self._recent: _Recent | None = None
 
     def join(self, keys: pa.Array | list[Any], values: Values) -> Joined:
         """`table.get` of each key, at the filter's version. Rows that raise are unsure."""
-        distinct, codes = _coded(keys)
         with suppress(Exception):  # a key that no row could have, or a row that cannot be decoded
-            return self._join(distinct, codes)
+            return self._join(keys)
+        distinct, codes = _coded(keys)
         table, found = self._table, dict[int, Any]()
         for cls in set(map(type, distinct)):
             alike = [key for key in distinct if type(key) is cls]
@@ -151,20 +154,41 @@ class Joiner:
             values, "get", lambda key: found[id(key)] if id(key) in found else table.get(key)
         )
 
-    def _join(self, keys: list[Any], codes: Rows) -> Joined:
-        contents, rows = self._table._find_all(keys)
+    def _join(self, keys: pa.Array | list[Any]) -> Joined:
+        contents, _ = self._table._find_all([])
         if contents is not self._contents:
-            self._contents, self._kept = contents, Distinct([None])
-        places = np.fromiter(rows, np.int64, len(rows)) + 1
-        if is_new := places.max(initial=0) >= len(self._kept.items):
-            self._keys += len(keys)
+            self._contents, self._kept, self._recent = contents, Distinct([None]), None
+        rows, codes = self._find(keys)
+        if is_new := rows.max(initial=-1) + 1 >= len(self._kept.items):
+            self._keys += len(codes)
             if (count := contents.index.starts[-1]) <= min(self._keys, MOST_KEPT):
                 self._keys = 0
                 with suppress(Exception):  # a row that cannot be decoded fails only its lookups
                     self._kept, is_new = Distinct(contents.shared([*range(-1, count)])), False
-        if is_new:
-            return Joined(Distinct(contents.shared(rows)), codes)
-        return Joined(self._kept, places[codes])
+        if not is_new:
+            return Joined(self._kept, rows[codes] + 1)
+        used, codes = np.unique(rows[codes], return_inverse=True)
+        return Joined(Distinct(contents.shared(used.tolist())), codes)
+
+    def _find(self, keys: pa.Array | list[Any]) -> tuple[Rows, Rows]:
+        """The rows of some distinct keys, and the place of each of these keys among them."""
+        if isinstance(keys, list):
+            distinct, codes = _coded(keys)
+            return np.array(self._table._find_all(distinct)[1], np.int64), codes
+        recent, version = self._recent, (self._table._view().end, keys.type)
+        if recent is None or recent.version != version or len(recent.rows) > RECENT * len(keys):
+            recent = _Recent(version, keys[:0], np.empty(0, np.int64))
+        encoded = pa.concat_arrays([recent.keys, keys]).dictionary_encode(null_encoding="encode")
+        _, new = self._table._find_all(as_list(encoded.dictionary[len(recent.rows) :]))
+        rows = np.concatenate([recent.rows, np.array(new, np.int64)])
+        self._recent = _Recent(version, encoded.dictionary, rows)
+        return rows, encoded.indices.to_numpy()[len(recent.rows) :]
+
+
+class _Recent(NamedTuple):
+    version: tuple[int, pa.DataType]  # the end of the table's version, and the type of the keys
+    keys: pa.Array
+    rows: Rows
 
 
 def _coded(keys: pa.Array | list[Any]) -> tuple[list[Any], Rows]:

@@ -107,10 +107,13 @@ class Table(Generic[T_co]):
             return view, view.index.find(key, view.end, time)
         return view, view.find(key, time, self.spec.text)
 
+    def _view(self) -> View:
+        lookups = LOOKUPS.get()
+        return (lookups.views.get(self.name) if lookups else None) or self._unbound()
+
     def _find_all(self, keys: list[Any]) -> tuple[Contents, list[int]]:
         """For a filter: the number of each key's row, or -1. Raises if one of the lookups would."""
-        lookups = LOOKUPS.get()
-        view = (lookups.views.get(self.name) if lookups else None) or self._unbound()
+        view = self._view()
         if view.classes.issuperset(set(map(type, keys)) - {type(None)}):
             rows = view.index.find_all(keys, view.end)
         else:
