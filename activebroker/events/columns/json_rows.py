@@ -23,7 +23,6 @@ from activebroker.events.columns.json_field import (
     taken,
 )
 from activebroker.events.columns.json_parser import descend, parse_fields
-from activebroker.events.columns.json_reads import LaterReads
 from activebroker.events.columns.json_text import dumps, dumps_each, load_objects
 from activebroker.events.columns.partial import Wanted, cut_objects, cut_texts
 from activebroker.events.columns.sizes import size
@@ -50,7 +49,6 @@ class JsonRows:
     cuts: tuple[Wanted, ...] = ()
     members: Members | None = None  # None: the rows keep the spelling of `base`
     written: pa.Array | None = None
-    reads: LaterReads | None = None  # of the source that has read `base`
 
     @property
     def is_text(self) -> bool:
@@ -77,8 +75,6 @@ class JsonRows:
         parsed = self.parsed
         if new := [path for path in in_base if path not in parsed]:
             parsed = parsed | parse_fields(self.base, new)
-            if self.reads is not None:
-                self.reads.note(new, self.count)
             if len(parsed) <= MOST_CACHED:
                 self.parsed = parsed
         if in_base and self.cuts and parsed[()].unreadable is not None:
@@ -127,7 +123,7 @@ class JsonRows:
         parsed = {path: each.take(rows) for path, each in self.parsed.items() if with_cache}
         members = self.members and _take(self.members, rows)
         base, written = taken(self.base, rows), taken(self.written, rows)
-        return JsonRows(count, base, parsed, self.cuts, members, written, self.reads)
+        return JsonRows(count, base, parsed, self.cuts, members, written)
 
     def project(self, wanted: Wanted) -> JsonRows:
         members = self.members and _project(self.members, wanted)
@@ -135,12 +131,12 @@ class JsonRows:
             return JsonRows(self.count, None, members=members)
         parsed = {p: each for p, each in self.parsed.items() if not p or wanted.at(p) is True}
         cuts = [cut for cut in self.cuts if not all(cut.at(p) is True for p in wanted.paths)]
-        return JsonRows(self.count, self.base, parsed, (*cuts, wanted), members, reads=self.reads)
+        return JsonRows(self.count, self.base, parsed, (*cuts, wanted), members)
 
     def extend(self, members: Members) -> JsonRows:
         parsed = {p: each for p, each in self.parsed.items() if not p or p[0] not in members}
         members = (self.members or {}) | members
-        return JsonRows(self.count, self.base, parsed, self.cuts, members, reads=self.reads)
+        return JsonRows(self.count, self.base, parsed, self.cuts, members)
 
     def layout(self) -> object:
         """What rows must have in common to be joined without their text."""
@@ -157,7 +153,7 @@ def concat_rows(parts: Sequence[JsonRows]) -> JsonRows:
     common = [path for path in caches[0] if all(path in cache for cache in caches)]
     parsed = {path: concat_fields([cache[path] for cache in caches]) for path in common}
     members = first.members and _concat([each.members for each in parts])
-    return JsonRows(count, base, parsed, first.cuts, members, reads=first.reads)
+    return JsonRows(count, base, parsed, first.cuts, members)
 
 
 def _names(members: Members) -> list[Any]:

@@ -100,6 +100,11 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
             msgspec.structs.force_setattr(self, name, _interned(getattr(self, name)))
 
     @property
+    def on_columns(self) -> bool:
+        """Whether the filter's code sees only the rows that its expressions cannot decide."""
+        return self.findings is not None and self.findings.why_python == "" and not self.batches
+
+    @property
     def varies(self) -> bool:
         """Whether the filter's output depends on several suppliers, or on the clock."""
         spans_suppliers = self.shared and (self.stateful or self.alignment is not None)

@@ -16,6 +16,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.limits import MAX_PUSHED_PREDICATES, MAX_SET_PREDICATES
 from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.events import Batch
+from activebroker.io.driver.later_reads import later_reads
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.chunk import rows_in
 from activebroker.matching.interest import common_keys
@@ -26,6 +27,7 @@ from activebroker.node.inputs import Input, RecordsRead
 from activebroker.protocol.sources import Cursor
 from activebroker.protocol.specs import NOWHERE
 from predicate_extract import FALSE
+from predicate_extract.algebra.projection import Path
 
 Demand = frozenset[Interest]  # empty: nobody listens
 SETTLING = 1.0  # seconds without a change, after which the predicates of many subscribers count
@@ -61,6 +63,7 @@ class Partition:
         self.keep = True  # its stream gets no end when it is closed
         self.lag: int | None = None
         self.read_at: float | None = None  # see `Backlog`
+        self.later_reads: tuple[Path, ...] = ()
         self.seen = False  # by the node's thread
         self.error: ActiveBrokerError | None = None  # why it takes nothing any more
         self.filled: Callable[[], None] = lambda: None  # has the node's thread call `inputs`
@@ -115,7 +118,7 @@ class Partition:
 
     def see(self, outlet: Outlet, connected: bool = False) -> None:
         """Learn what the subscribers want. `connected`: no change of them is under way."""
-        self._subscribers = outlet.subscribers
+        self._subscribers, self.later_reads = outlet.subscribers, later_reads(outlet)
         is_released = connected and self._held_until is not None
         is_same = outlet.subscribers.version == self._version
         is_settled = is_same and self._settles_at is not None and self._now() >= self._settles_at

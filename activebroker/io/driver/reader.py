@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, Closed
 from activebroker.core.timeouts import SOURCE_STOP_TIMEOUT
+from activebroker.core.turns import turn
 from activebroker.events import JSON, EventType
-from activebroker.events.columns.json_reads import LaterReads
 from activebroker.io.connector import Context
 from activebroker.io.driver.backlog import Backlog
 from activebroker.io.driver.committer import Committer
@@ -74,7 +74,6 @@ class Reader:
         self._set = ParsedSet()
         self._for_parser: Predicate | None = None  # made when a block needs it: it may take seconds
         self._fields: Projection = None
-        self._reads = LaterReads()
         self._paced: Paced | None = None
         self._applied: Demand | None = None  # passed to the source
         self._asks: deque[int] = deque()  # the numbers of `AwaitDemand`
@@ -265,7 +264,7 @@ class Reader:
                 self._fields = projection.union(*(each.needs for each in demand))
                 if isinstance(source, ColumnarSource) and source.guarantee == "exactly once":
                     source.want_fields(self._fields)
-                self._applied, self._reads = demand, LaterReads()
+                self._applied = demand
                 self._monitor.set(predicate=str(self._predicate), guarantee=source.guarantee)
         self._answer(self._asks, asked)
 
@@ -278,7 +277,7 @@ class Reader:
             yield from self._until(lambda: bool(self._demand and partition.demand), partition)
             if repeats and not records.complete and not covers(read_for, self._demand):
                 raise _Outdated
-            type = self._type_for(records.block)
+            type = self._type_for(records.block, partition)
             self._monitor.works("running")
             # A new subscriber may begin within the block, after the leaders of the whole.
             paced = pacing(None if is_again else self._paced, records.block, records.times)
@@ -287,12 +286,10 @@ class Reader:
             if self._for_parser is None:
                 own = self._predicate
                 self._for_parser = self._set.of(self._demand, self._type) if own == TRUE else own
-            with reading(records.origin), using_keys(keys), paced:
+            is_json = type.whole is JSON and isinstance(records.block, Parsed)
+            with reading(records.origin), using_keys(keys), paced, turn(is_json):
                 decoded = records.block.decode(type, self._for_parser)
             batch = numbered.batch(decoded, type, self._host.time_ns())
-            if batch is not None and type is JSON:
-                batch._json_rows().reads = self._reads
-            self._reads.records += decoded.read
             taken = partition.offer(batch, numbered.after, self._demand, keys)
             taken.add_done_callback(lambda _: self._host.wake())
             try:
@@ -301,12 +298,12 @@ class Reader:
                 if is_taken := not taken.cancel() and taken.result():
                     self._published(partition, numbered, decoded)
 
-    def _type_for(self, block: Block) -> EventType:
+    def _type_for(self, block: Block, partition: Partition) -> EventType:
         """Users' own blocks get the whole type."""
         if not isinstance(block, Parsed):
             return self._type
         known = self._fields or read_by(self._predicate) or ()
-        block.read_paths = tuple(dict.fromkeys((*known, *self._reads.paths)))
+        block.read_paths = tuple(dict.fromkeys((*known, *partition.later_reads)))
         if (type := block.type_for(self._type, self._fields)) is None:
             raise _Outdated
         return type

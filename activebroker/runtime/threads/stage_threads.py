@@ -14,10 +14,11 @@ from msgspec.structs import replace
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.pandas_import import warm_up
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
-from activebroker.events import TypeRegistry
+from activebroker.core.turns import turn
+from activebroker.events import JSON, TypeRegistry
 from activebroker.filters import Envelope, Payload, load
 from activebroker.filters.shipping.signed_envelope import signer
-from activebroker.node.effects import ReadAhead
+from activebroker.node.effects import ReadAhead, RunStage
 from activebroker.node.execution.block_store import Store, StoreWork
 from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.node.execution.executor import Executor, MakeRunner, Work
@@ -27,6 +28,7 @@ from activebroker.node.execution.table_guard import CarryOut, guarded
 from activebroker.node.inputs import Input, StateRead, StateSnapshotted, WorkDone
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.roles import (
+    FilterRole,
     LogRole,
     SinkRole,
 )
@@ -195,10 +197,19 @@ class _StageStrand:
     def _clock(self) -> float:
         return time.thread_time() + (0.0 if self.seat is None else self.seat.cpu_seconds)
 
+    def _runs_json_columns(self, work: RunStage) -> bool:
+        spec, first = self.executor.spec, next(iter(work.items), "")
+        if isinstance(first, str) or first.type.whole is not JSON or self.seat is not None:
+            return False
+        return isinstance(spec.role, FilterRole) and bool(
+            spec.envelope and spec.envelope.on_columns
+        )
+
     def carry_out(self, work: Work) -> None:
-        begin, began_at = self._clock(), time.monotonic()
-        answers = self._carry_out(work)
-        took, seconds = self._clock() - begin, time.monotonic() - began_at
+        with turn(isinstance(work, RunStage) and self._runs_json_columns(work)):
+            begin, began_at = self._clock(), time.monotonic()
+            answers = self._carry_out(work)
+            took, seconds = self._clock() - begin, time.monotonic() - began_at
         self._cpu_seconds += took
         for answer in answers:
             if isinstance(answer, WorkDone):

@@ -16,7 +16,6 @@ import pytest
 import activebroker as ab
 from activebroker.events import JSON, Batch, EventType, encode
 from activebroker.events.columns import json_rows
-from activebroker.events.columns.json_reads import LaterReads
 from activebroker.events.columns.json_text import is_json
 from activebroker.filters import FilterRunner, FilterSpec, RunResult, analyse, pack, unpack
 from activebroker.filters.runners.transformer import Transformer
@@ -318,15 +317,6 @@ def test_dead_letters_of_a_chain_are_whole_and_can_be_replayed() -> None:
             assert [letter.event.content for letter in step.errors] == [content]
         put(1)
         assert joined.errors.replay() == 1 and next(events).content == {"e": -0.03}
-
-
-def test_a_source_learns_the_fields_that_most_of_its_records_need() -> None:
-    batch, reads = batch_of(['{"a": 1, "b": 2, "c": 3}'] * 800), LaterReads()
-    batch._json_rows().reads, reads.records = reads, 800
-    (batch,) = Step(lambda r: r | {"d": r["a"]}, Versions()).run(batch)[0].batches
-    Step(lambda r: {"e": r["b"] + r["d"]}, Versions()).run(batch.slice(0, 400))
-    Step(lambda r: {"e": r["c"]}, Versions()).run(batch.slice(0, 150))
-    assert reads.paths == (("a",), ("b",))
 
 
 def test_small_batches_of_one_supplier_run_together() -> None:

@@ -28,6 +28,7 @@ from msgspec import structs
 
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.events.batch import JsonBatch
+from activebroker.filters import Envelope
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import (
     COUNTED,
@@ -89,6 +90,7 @@ class Outlet(Retention):
         self.emitted = Tally()
         self.published_at: float | None = None  # when its supplier last did
         self.totals = Counts()  # of its channel at this node
+        self.envelope: Envelope | None = None  # of its stage
         self.is_filter = False  # what it emits is new in its channel, and not published
         self.spread = 0, 0  # of the last batch: how many got some of it, and the most rows of one
         self.begun = True  # False at a move's destination while the origin serves the subscribers
@@ -489,6 +491,7 @@ class Outlet(Retention):
             item = cut_short(item, (item.upto[0], item.batch.last_seq + 1))
         if isinstance(item, Chunk) and isinstance(item.batch, JsonBatch):
             item = self._written(subscriber, item)
+        kept = subscriber.retained_bytes
         if subscriber.retains:
             self.keep(subscriber, supplier, item)
         if isinstance(item, Chunk):
@@ -504,6 +507,8 @@ class Outlet(Retention):
             if not isinstance(item, Chunk):
                 item = StreamEnded(flow.spec.id, flow.spec.inlet, supplier, item.upto)
             self._queue(flow, item)
+            if subscriber.retained_bytes > kept:
+                self._ask_in_time(subscriber, flow, subscriber.retained_bytes - kept)
 
 
 def advanced(offsets: Offsets, supplier: str, stream: int, count: int) -> Offset:

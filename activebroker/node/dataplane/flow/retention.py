@@ -20,6 +20,7 @@ from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.projector import Projector
 from activebroker.node.dataplane.flow.set_indexes import SetIndexes
 from activebroker.node.dataplane.flow.subscribers import (
+    OutFlow,
     Subscriber,
 )
 from activebroker.protocol.flows import AcknowledgementWanted, StreamEnded
@@ -107,6 +108,14 @@ class Retention(FlowControl):
                 flow.unasked = False
                 self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
 
+    def _ask_in_time(self, subscriber: Subscriber, flow: OutFlow, nbytes: int) -> None:
+        """Ask for an acknowledgement before the retention is full. Checkpoints are due by the bytes
+        that their stage gets, and a projection, a filter or a window may leave few of them."""
+        flow.unasked_bytes += nbytes
+        if min(flow.unasked_bytes, subscriber.retained_bytes) >= MAX_RETAINED_BYTES // 2:
+            flow.unasked_bytes = 0
+            self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
+
     def in_set(self, subscriber: Subscriber, wanted: PredicateSet, batch: Batch) -> Ints | None:
         return None if self.sets is None else self.sets.rows(self.id, subscriber, wanted, batch)
 
@@ -136,11 +145,7 @@ class Retention(FlowControl):
             cut = self.projector.cut(chunk, subscriber.interest.fields)
         else:
             return chunk
-        before, step = flow.cut_bytes, MAX_RETAINED_BYTES // 4
         flow.cut_bytes += chunk.nbytes - cut.nbytes
-        # Its checkpoints are due by the bytes that it gets, and many more are retained.
-        if subscriber.retains and before // step < flow.cut_bytes // step:
-            self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
         return cut
 
     def all_acknowledged(self, upto: Offsets) -> bool:

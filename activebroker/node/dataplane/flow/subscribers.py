@@ -176,6 +176,7 @@ class OutFlow:
     sent_events: int = 0
     sent_bytes: int = 0
     sent_batches: int = 0
+    unasked_bytes: int = 0  # that were retained since it was last asked for their sake
     cut_bytes: int = 0  # of the fields that were left out
     tally: Tally = field(default_factory=Tally)  # its outlet's, which counts for all flows at once
     route: Route | None = None

@@ -89,6 +89,7 @@ class Assembly:
         """Add what its filter needs. A later version needs no less, but may have other hooks."""
         spec, outlet, operator = self.spec, self.outlet, self.operator
         outlet.in_step, outlet.left_step = spec.sequenced, spec.sequenced and not envelope.in_step
+        outlet.envelope = envelope
         hooks, checkpointer = envelope.intercepts, self.checkpointer
         if self.hooks is None or self.hooks.names != hooks:
             horizon = spec.horizon if self.hooks is None else self.hooks.horizon

@@ -121,10 +121,9 @@ class Filter(Operator):
         self.aligns = self.reorders = envelope.alignment is not None
         if self.aligns:  # its output follows the watermark, and is too rare to renew the room
             self.growth = GROWTH
-        on_columns = envelope.findings is not None and envelope.findings.why_python == ""
-        if self.aligns and on_columns:
+        if self.aligns and envelope.on_columns:
             self.has_code = False  # a window of built-in aggregates
-        if on_columns and isinstance(spec.role, roles.FilterRole) and envelope.batches is None:
+        if envelope.on_columns and isinstance(spec.role, roles.FilterRole):
             self.growth, self.first_bytes = GROWTH, FIRST_COLUMN_BYTES
             self.most_bytes = COLUMN_BYTES
         self.commits, self.tables = envelope.commits, envelope.tables
