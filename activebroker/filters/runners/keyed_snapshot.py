@@ -8,7 +8,9 @@ or are many, they become one part again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+import gc
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
@@ -94,7 +96,8 @@ class Saves:
         keys = self._keys.plain(each.key for each in changed)
         states = map(self._state, changed)
         try:
-            return dumps((gone, list(map(_row, keys, changed, states))))
+            with _uncollected():
+                return dumps((gone, list(map(_row, keys, changed, states))))
         except FilterNotPicklable:
             raise
         except Exception:  # noqa: BLE001 - pickling can raise anything
@@ -126,6 +129,18 @@ class Saves:
         note_start(fresh)
         each.__begun_with__ = fresh.__begun_with__
         return each.snapshot()
+
+
+@contextmanager
+def _uncollected() -> Iterator[None]:
+    """Rows are no garbage, and are freed together. They would start full collections."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def _row(key: Any, each: Each, state: State) -> Row:

@@ -201,9 +201,8 @@ class _StageStrand:
         spec, first = self.executor.spec, next(iter(work.items), "")
         if isinstance(first, str) or first.type.whole is not JSON or self.seat is not None:
             return False
-        return isinstance(spec.role, FilterRole) and bool(
-            spec.envelope and spec.envelope.on_columns
-        )
+        envelope = spec.envelope if isinstance(spec.role, FilterRole) else None
+        return envelope is not None and envelope.on_columns
 
     def carry_out(self, work: Work) -> None:
         with turn(isinstance(work, RunStage) and self._runs_json_columns(work)):
