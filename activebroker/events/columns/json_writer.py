@@ -41,7 +41,7 @@ def _has_json_classes(dicts: list[Any], checks_floats: bool) -> bool:
     """Check the keys and values level by level. msgspec also writes tuples, dates and more."""
     lists: list[Any] = []
     for _ in range(MOST_DEPTH):
-        if not {str}.issuperset(map(type, set().union(*dicts))):
+        if not {str}.issuperset(map(type, chain.from_iterable(dicts))):
             return False
         values = [*chain.from_iterable(map(dict.values, dicts)), *chain.from_iterable(lists)]
         if not (classes := set(map(type, values))) <= _CLASSES:
