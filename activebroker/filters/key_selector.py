@@ -202,7 +202,7 @@ class Keys:
         except TypeError:
             raise InvalidFilter(
                 f"The key of {self._cls.__qualname__} is a {type(key).__name__}, which is not "
-                "hashable: let the method key return strings, numbers, or a tuple of these."
+                "hashable: keys are strings, numbers, or a tuple of these."
             ) from None
         return normal(key)  # type: ignore[no-any-return]
 

@@ -195,6 +195,7 @@ def _channel(context: Context, channel: Channel) -> ChannelStatus:
         told = structs.replace(told, devices=device_rows(channel))
         return structs.replace(told, routing=channel.routing, chosen=channel.chosen)
     runs_out = None if channel.orphaned is None else channel.orphaned.runs_out
+    findings = None if isinstance(channel, Sink) else channel.envelope.findings  # it has no filter
     return structs.replace(
         told,
         parent=next((each.name for each in channel.sources), None),
@@ -212,7 +213,7 @@ def _channel(context: Context, channel: Channel) -> ChannelStatus:
         filter=channel.envelope.name,
         predicate=channel.envelope.predicate,
         exact=channel.envelope.exact,
-        why_python=channel.envelope.findings.why_python if channel.envelope.findings else None,
+        why_python=findings.why_python if findings else None,
         exact_transform=bool(channel.envelope.transform),
         predicate_set=bool(channel.envelope.any_of),
         wants=None if channel.closed else wants(channel),

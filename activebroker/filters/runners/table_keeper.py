@@ -180,7 +180,13 @@ class KeeperRunner(FilterRunner):
                 f"The row's key {given!r} is {' and '.join(sorts_of(key))}, and that of earlier "
                 f"rows is {' and '.join(self._sorts)}. Convert the keys with map."
             )
-        exactly(key)  # a number may be too large
+        try:
+            exactly(key)
+        except OverflowError:
+            raise EventRefused(
+                f"The row's key {given!r} has more than 64 bits. Convert the keys with map, to "
+                "strings."
+            ) from None
         return key
 
     def _time(self, given: Any, is_tombstone: bool, batch: Batch, published: int) -> int:

@@ -3,6 +3,7 @@ ask that."""
 
 from __future__ import annotations
 
+from activebroker.core.streams import suffix_of
 from activebroker.node.dataplane.acknowledgement_trace import Passage
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.node import Node
@@ -38,7 +39,7 @@ def drained(node: Node, supplies: Supplies) -> bool:
         all(buffer.empty for buffer in list(supplies.buffers.values()))
         and not any(stage.busy for stage in node.plane.stages.built.values())
         and all(
-            outlet.ready and not (outlet.supplier and outlet.expects_acknowledgement)
+            outlet.ready and not (outlet.expects_acknowledgement and _begins_streams(outlet))
             for outlet in node.plane.outlets.values()
         )
         and not any(  # a supplier that will be back waits for what filters beside it have made
@@ -53,6 +54,12 @@ def drained(node: Node, supplies: Supplies) -> bool:
         )
         and all(link.unacknowledged == 0 for link in node.peers.links.values())
     )
+
+
+def _begins_streams(outlet: Outlet) -> bool:
+    """Whether no supplier above waits for its events: it is one, or has replayed dead letters."""
+    retained = (name for each in outlet.subscribers.values() for name, _, _ in each.retained)
+    return bool(outlet.supplier) or any(map(suffix_of, retained))
 
 
 def _awaits_subscriber(outlet: Outlet) -> bool:

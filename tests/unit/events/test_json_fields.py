@@ -109,6 +109,16 @@ def test_fields_survive_selection_concatenation_and_projection(seed):
     check(batch.project(fields), cut_singly(texts, fields), [*fields, paths[0]])
 
 
+@pytest.mark.parametrize(
+    "value", ["NaN", "Infinity", "1e999", "1E+400", r'"\ud800"', "9" * 400 + ".0"]
+)
+def test_a_misfit_is_found_across_the_parts_of_the_search(value):
+    for before in range(-12, 3):
+        first = b'{"a":"%s"}' % (b"x" * ((1 << 17) - 8 + before))
+        batch = events.json_batch([b"{}", first, b'{"a":%s}' % value.encode(), b"{}"], "s", 0, 0)
+        assert misfits(batch.slice(1, 3)).tolist() == [False, True, False]
+
+
 @seeds
 def test_a_batch_of_columns_has_the_text_of_its_dicts(seed):
     rng = random.Random(seed)

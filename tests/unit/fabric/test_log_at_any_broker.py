@@ -207,10 +207,11 @@ def test_readers_wait_for_the_store(fabric, rows, url, before, monkeypatch):
     for first in range(0, 3000, 1000):
         publish(rows, range(first, first + 1000))
     log.move("dallas")
+    publish(rows, [3000])  # so it has opened the store there
     with before("get", fail):
         reader = rows.subscribe(since=0, follow=False, timeout=PATIENCE)
         until(lambda: "Readers wait" in stage(fabric).failure, "the status says why")
-    assert [e.content.n for e in reader] == list(range(3000))
+    assert [e.content.n for e in reader] == list(range(3001))
 
 
 def test_commits_are_grouped_and_closing_writes_the_rest(rows, url, before):

@@ -232,6 +232,22 @@ def test_a_join_sees_the_recorded_version() -> None:
             row["n"].clear()  # which must not reach the table
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_join_that_keeps_rows_and_keys_follows_its_table(seed: int) -> None:
+    rng, kept, versions = Random(seed), Versions(), []
+    t = kept.table
+    step = Step(lambda r: r | {"n": t[r["k"]]["n"], "has": r["k"] + 1 in t}, kept)
+    for number in range(40):
+        if number % 3 == 0:
+            rows = {k: {"n": rng.choice([number, 0.5, "x"])} for k in rng.sample(range(60), 20)}
+            versions.append(kept.put(rows, deletes=number % 12 == 9))
+        if rng.random() < 0.3:
+            kept.at(rng.choice(versions))
+        kind, most = rng.choice([int, int, int, float]), rng.choice([5, 70, 900])
+        keys = (kind(rng.randrange(most)) for _ in range(rng.choice([40, 200])))
+        step.compare([json.dumps({"k": key}) for key in keys])
+
+
 @pytest.mark.parametrize("text", [False, True])
 @pytest.mark.parametrize("key", ["01", 1, "2024-01-01", ("01", 1)])
 def test_a_join_keeps_the_rules_of_keys(key: Any, text: bool) -> None:
@@ -290,6 +306,21 @@ def test_a_chain_decodes_only_what_it_reads(monkeypatch: pytest.MonkeyPatch) -> 
         for function in (lambda r: r | t[r["k"]], lambda r: {"e": r["x"] * r["r"]}):
             (batch,) = Step(function, kept).run(batch)[0].batches
     assert parsed - {()} == {("k",), ("x",)} and batch.contents() == [{"e": 2}] * 300
+
+
+def test_a_source_parses_for_the_steps_beside_it(tmp_path: Path, monkeypatch: Any) -> None:
+    parse, again = json_rows.parse_fields, []
+    monkeypatch.setattr(json_rows, "parse_fields", lambda *a: again.extend(a[1]) or parse(*a))
+    rows = [{"n": n, "x": n / 2, "unread": [n]} for n in range(3000)]
+    (path := tmp_path / "rows.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    with ab.Fabric() as fabric:
+        channel = fabric.channel("rows", ab.Json)
+        doubled = channel.map(lambda r: r | {"m": 2 * r["n"]})
+        events = doubled.map(lambda r: {"sum": r["m"] + r["x"]}).subscribe()
+        channel.add_source(path).wait(30)
+        channel.close()
+        assert [each.content for each in events] == [{"sum": 2.5 * n} for n in range(3000)]
+    assert again == []
 
 
 @pytest.mark.slow(ci=True)

@@ -9,6 +9,7 @@ import pytest
 
 from activebroker.events import Batch, EventType, dump, encode, load
 from activebroker.matching import Chunk, received, split
+from activebroker.matching.chunk import rows_in
 
 
 @dataclass(frozen=True)
@@ -47,3 +48,10 @@ def test_a_part_has_bytes_of_its_own(at: int) -> None:
     before, rest = split(arrived(bytes(*dump(BATCH))), (1, at), by_seq=True)
     assert before and rest
     assert (sent(before), sent(rest)) == (BATCH.slice(0, at), BATCH.slice(at, 1000 - at))
+
+
+@pytest.mark.parametrize(
+    ("share", "rows"), [(0, 1), (0.3, 250), (0.5, 500), (0.99, 500), (1, 1000)]
+)
+def test_a_batch_is_divided_evenly(share: float, rows: int) -> None:
+    assert rows_in(BATCH, share * BATCH.nbytes) == rows

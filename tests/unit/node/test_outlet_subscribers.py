@@ -431,6 +431,18 @@ def test_a_retained_end_of_a_stream_is_told_to_the_inlet_of_the_new_flow(sent: S
     assert [item for _, item in sent.items] == [StreamEnded(2, 52, "A", (1, 1))]
 
 
+@pytest.mark.parametrize("acknowledges", [False, True])
+def test_a_subscriber_is_asked_before_its_retention_is_full(sent: Sent, acknowledges: bool) -> None:
+    sent.open(1)
+    for number in range(7):
+        sent.outlet.emit(each := chunk(number, first=number, size=MAX_RETAINED_BYTES // 8))
+        sent.outlet.return_credit(1, each.nbytes)
+        if acknowledges:
+            sent.outlet.acknowledge("late", {"A": each.upto})
+    asked = [place for place, (_, item) in enumerate(sent.take()) if isinstance(item, str)]
+    assert asked == ([] if acknowledges else [4])
+
+
 def test_without_credit_what_is_retained_waits(sent: Sent) -> None:
     sent.open(1)
     for number in range(3):
@@ -439,7 +451,8 @@ def test_without_credit_what_is_retained_waits(sent: Sent) -> None:
     assert sent.outlet.subscribers["late"].retained_bytes > FLOW_CREDIT_BYTES
     sent.take()
     sent.open(2, resumes=True)
-    assert sent.take() == [(2, [0]), (2, [1])] and not sent.outlet.ready
+    assert sent.take() == [(2, [0]), (2, [1]), (2, "AcknowledgementWanted")]
+    assert not sent.outlet.ready
     sent.outlet.return_credit(2, FLOW_CREDIT_BYTES)
     assert sent.take() == [(2, [2])]
     assert all(isinstance(item, Chunk) for _, _, item in sent.outlet.subscribers["late"].retained)

@@ -146,10 +146,10 @@ def test_what_makes_the_predicate_raise_goes_to_the_filter_in_its_turn(exact: Be
 
 
 def test_python_work_is_taken_together_up_to_a_bound(python: Bench) -> None:
-    python.put(chunk(1), chunk(2), chunk(3, size=WORK_BYTES), chunk(4))
+    python.put(chunk(1), chunk(2), *(chunk(n, size=WORK_BYTES // 2) for n in (3, 4)), chunk(5))
     work = python.stage.pump()
     assert isinstance(work, RunStage) and len(work.items) == 3
-    assert len(python.stage.inbox) == 1
+    assert len(python.stage.inbox) == 2
 
 
 def test_the_end_of_a_stream_ends_the_work_and_goes_out_behind_it(python: Bench) -> None:

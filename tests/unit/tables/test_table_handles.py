@@ -100,3 +100,8 @@ def test_a_second_run_has_the_same_filter_and_the_changed_file(tmp_path):
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=90)
         assert (done.returncode, done.stdout) == (0, f'{{"card":{card}}}\n'), done.stderr
         assert "has changed" not in done.stderr
+
+
+def test_a_key_beyond_64_bits_is_refused_with_a_remedy(fabric):
+    with pytest.raises(ab.errors.EventRefused, match="more than 64 bits"):
+        fabric.table([{"k": 1}, {"k": 2**64}], key="k", type=ab.Json)
