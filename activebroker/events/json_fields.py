@@ -64,7 +64,7 @@ def misfits(batch: Batch) -> Mask | None:
     """The rows that a function cannot return as they are: they are unreadable, nested too deeply,
     or have a NaN, an infinity or a lone surrogate. None if there is no such row."""
     rows = batch._json_rows()
-    if rows.members is not None:
+    if rows.members is not None or rows.base is None:
         return None
     found = np.zeros(len(batch), np.bool_)
     if len(some := _with_rare_bytes(rows.base)):

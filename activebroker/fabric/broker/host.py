@@ -99,7 +99,7 @@ class EmbeddedHost:
                 raise NameTaken(
                     f"A node named {name!r} is in the fabric already: choose another name."
                 )
-        self._brokers: list[Runtime] = []
+        self.brokers: list[Runtime] = []
         self._path = data
         self._data: DataDirectory | None = None
 
@@ -110,7 +110,7 @@ class EmbeddedHost:
         try:
             for broker in self._names:
                 started = self._start(hub, broker, LOCAL, is_broker=True)
-                self._brokers.append(started)
+                self.brokers.append(started)
                 join(started, Member(broker, f"local://{broker}", True, 1))
             if head is not None:
                 runtime.request(AwaitResumed(), JOIN_TIMEOUT)
@@ -119,12 +119,8 @@ class EmbeddedHost:
             raise
         return runtime
 
-    def stop_sources(self) -> None:
-        for broker in self._brokers:
-            broker.stop_sources()
-
     def close(self) -> None:
-        for broker in self._brokers:
+        for broker in self.brokers:
             broker.stop()
         if self._data is not None:
             self._data.close()

@@ -441,9 +441,10 @@ class Membership:
             self._reconnector.close(time_left(CLOSE_TIMEOUT) / 2)
         time_here = time_left(CLOSE_TIMEOUT)
         try:
-            if isinstance(self._host, EmbeddedHost):
-                self._host.stop_sources()
-            drained, failures = self.objects.close(first, self._runtime, time_here)
+            brokers = self._host.brokers if isinstance(self._host, EmbeddedHost) else []
+            for broker in brokers:
+                broker.stop_sources()
+            drained, failures = self.objects.close(first, self._runtime, brokers, time_here)
             with within(time_here * 0.2):
                 if drained:
                     self._runtime.wait_drained(CLOSE_TIMEOUT, deadline())

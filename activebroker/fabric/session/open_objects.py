@@ -37,9 +37,14 @@ class OpenObjects:
         self._connectors.pop(name, None)
 
     def close(
-        self, first: Iterable[Closeable], runtime: Runtime, seconds: float
+        self,
+        first: Iterable[Closeable],
+        runtime: Runtime,
+        brokers: Iterable[Runtime],
+        seconds: float,
     ) -> tuple[bool, list[Exception]]:
-        """Returns whether the peers have taken all events, and the errors for the user."""
+        """Returns whether the peers have taken all events, and the errors for the user. `brokers`
+        end with it."""
         # Suppliers come later, when consumers have taken what was published.
         opened = *first, *self._connectors.values(), *self._open.values()
         others = [each for each in opened if not isinstance(each, Publisher | LateCloseable)]
@@ -52,6 +57,8 @@ class OpenObjects:
         failed = _close_each(runtime.name, suppliers, seconds * 0.2 if drained else 0.0)
         # If all was delivered, a late answer of the directory costs no event.
         failures += [e for e in failed if not (drained and isinstance(e, DeadlineExceeded))]
+        for broker in brokers if drained else ():  # replayed letters have no supplier here
+            broker.wait_drained(seconds * 0.1, deadline() - seconds * 0.1)
         sinks = [each for each in opened if isinstance(each, LateCloseable)]
         failures += _close_each(runtime.name, sinks, PUBLISH_TIMEOUT if drained else 0.0)
         return drained, failures

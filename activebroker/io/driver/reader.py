@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 
 import msgspec
@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, Closed
 from activebroker.core.timeouts import SOURCE_STOP_TIMEOUT
-from activebroker.core.turns import turn
 from activebroker.events import JSON, EventType
 from activebroker.io.connector import Context
 from activebroker.io.driver.backlog import Backlog
@@ -59,7 +58,15 @@ class _Outdated(Exception):
 class Reader:
     """`run` is for one thread; the other methods are for that of the node."""
 
-    def __init__(self, order: StartSource, host: Host, *, has_thread: bool = False) -> None:
+    def __init__(
+        self,
+        order: StartSource,
+        host: Host,
+        *,
+        has_thread: bool = False,
+        turn: Callable[[bool], AbstractContextManager[object]] = nullcontext,
+    ) -> None:
+        self._turn = turn  # among the threads that work on columns of JSON
         self._passing = () if has_thread else (KeyboardInterrupt,)  # Ctrl-C ends a simulation
         self._order = order
         self._host = host
@@ -287,7 +294,7 @@ class Reader:
                 own = self._predicate
                 self._for_parser = self._set.of(self._demand, self._type) if own == TRUE else own
             is_json = type.whole is JSON and isinstance(records.block, Parsed)
-            with reading(records.origin), using_keys(keys), paced, turn(is_json):
+            with reading(records.origin), using_keys(keys), paced, self._turn(is_json):
                 decoded = records.block.decode(type, self._for_parser)
             batch = numbered.batch(decoded, type, self._host.time_ns())
             taken = partition.offer(batch, numbered.after, self._demand, keys)

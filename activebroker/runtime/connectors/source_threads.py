@@ -20,6 +20,7 @@ from activebroker.protocol.specs import Member
 from activebroker.records import binary_fields
 from activebroker.runtime.connectors.factory import OWN, unpack
 from activebroker.runtime.requests import Requests
+from activebroker.runtime.threads.turns import turn
 from activebroker.transport import Transport
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class SourceThreads(Readers):
         from activebroker.io.driver.reader import Reader  # the parsers are slow to import
 
         host = _Host(self._driver, self._key, order)
-        reader = Reader(order, host, has_thread=True)
+        reader = Reader(order, host, has_thread=True, turn=turn)
         thread = threading.Thread(target=host.run, args=[reader], name="activebroker source")
         thread.daemon = True
         thread.start()

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.pandas_import import warm_up
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
-from activebroker.core.turns import turn
 from activebroker.events import JSON, TypeRegistry
 from activebroker.filters import Envelope, Payload, load
 from activebroker.filters.shipping.signed_envelope import signer
@@ -35,6 +34,7 @@ from activebroker.protocol.roles import (
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runtime.connectors.sink_target import opens_at_once
 from activebroker.runtime.threads.pool import POOL, Strand
+from activebroker.runtime.threads.turns import turn
 from activebroker.workers.policy import Policy
 from activebroker.workers.pool import Pool
 from activebroker.workers.spill_table import SpillTable

@@ -156,16 +156,17 @@ def test_a_program_that_runs_again_does_not_get_a_second_sink_beside_its_first(t
 
 
 @pytest.mark.parametrize("steps", [1, 2])
-def test_closing_waits_for_the_commit_of_replayed_letters(tmp_path, steps):
+@pytest.mark.parametrize("at", ["supplier", "atlanta"])
+def test_closing_waits_for_the_commit_of_replayed_letters(tmp_path, steps, at):
     output, source = tmp_path / "out.jsonl", tmp_path / "in.jsonl"
     source.write_text('{"n": 1}\n' * 50)
     with ab.Fabric(["atlanta"], data=tmp_path / "data") as fabric:
         rows = fabric.channel("rows", ab.Json)
-        last = failing = rows.map(lambda r: {"n": r["m"]}, at="atlanta", keep=True)
+        last = failing = rows.map(lambda r: {"n": r["m"]}, at=at, keep=True)
         for _ in range(1, steps):
-            last = last.map(lambda r: r | {"seen": True}, at="atlanta", keep=True)
+            last = last.map(lambda r: r | {"seen": True}, at=at, keep=True)
         last.add_sink(output)
-        rows.add_source(source, follow=False).wait(30)
+        rows.add_source(source, keep=True).wait(30)
         failing.upgrade(lambda r: {"n": r["n"]})
         assert failing.errors.replay(list(failing.errors)[:1]) == 1
         until(lambda: output.exists() and output.read_text())  # a new stream is committed at once
