@@ -95,9 +95,12 @@ class Groups:
             for group in lasting:
                 self._join(hosts[0], group, 0)
             status, before = self._status(), None
-            # A log may still grow, when a window above it stops waiting for a dead supplier.
-            while before is None or (_ends(status) != before and any(e.lag for e in status.groups)):
-                before = _ends(status)
+            # A log may still grow, when a window above it stops waiting for a dead supplier. And
+            # a slow member may only just have taken its last event.
+            while before is None or (
+                _progress(status) != before and any(each.lag for each in status.groups)
+            ):
+                before = _progress(status)
                 world.run_for(SETTLED)
                 calm()
                 status = self._status()
@@ -191,5 +194,5 @@ class Groups:
         self._world.note("step", host.name, what)
 
 
-def _ends(status: Status) -> dict[str, int]:
-    return {group.log: group.position + (group.lag or 0) for group in status.groups}
+def _progress(status: Status) -> set[tuple[str, str, int, int | None]]:
+    return {(each.log, each.name, each.position, each.lag) for each in status.groups}

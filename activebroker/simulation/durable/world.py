@@ -291,9 +291,16 @@ class DurableWorld(Site):
             self._contact = self._contacts[name] = at.member
             return granted(None) if is_granted else refused()
 
-        self.claim_at(at, name, again, answered)
+        self.claim_at(at, name, again, answered, unanswered)
 
-    def claim_at(self, at: Host, name: str, again: bool, answered: Callable[[bool], None]) -> None:
+    def claim_at(
+        self,
+        at: Host,
+        name: str,
+        again: bool,
+        answered: Callable[[bool], None],
+        unanswered: Callable[[], None] | None = None,
+    ) -> None:
         end = self.env.now + CLAIM
         over = False
 
@@ -305,6 +312,8 @@ class DurableWorld(Site):
 
         def look(_: object) -> None:
             if not at.alive or self.env.now > end:
+                if unanswered and not over:
+                    unanswered()
                 answer(False)
             elif not over:
                 self.soon(0.25, look)

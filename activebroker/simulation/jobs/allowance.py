@@ -52,6 +52,8 @@ class Losses:
                 return own.host in world.deaths
             case Cause.SUPPLIER_AWAY:
                 return self.was_closed_away(own)
+            case Cause.FILTER_REPAIRED if gap.channel in world.parked:
+                return True
             case Cause.FILTER_STOPPED | Cause.FILTER_REPAIRED:
                 return self.allowance.may_have_stopped(gap.channel)
             case Cause.FILTER_CHANGED:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from activebroker.core.errors import Cause
 from activebroker.core.timeouts import HEARTBEAT, LOST_AFTER
@@ -179,6 +179,11 @@ def is_member(hub: Node, member: Member) -> bool:
 def hands_over(hub: Node) -> bool:
     """Whether a member waits to be relieved of its copy of the directory at `hub`."""
     return hub.directory is not None and bool(hub.directory.context.excused)
+
+
+def parked(hub: Node) -> Iterable[str]:
+    """The filters that have no place to run, as the directory at `hub` knows it."""
+    return () if hub.directory is None else hub.directory._scheduler.parked
 
 
 def epoch_of(node: Node) -> int:

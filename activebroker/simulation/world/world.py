@@ -35,6 +35,7 @@ from activebroker.simulation.model.machines import (
     is_orphan,
     machines,
     owes_answer,
+    parked,
     plans,
 )
 from activebroker.simulation.model.scenario import HUB, SHORT, Options
@@ -91,6 +92,7 @@ class World(Surroundings):
         # How often a filter's process has crashed, by channel and by the inputs of its checkpoint.
         self.crashes: Counter[tuple[str, frozenset[tuple[str, Offset]]]] = Counter()
         self.killed_with: Counter[str] = Counter()  # how often a filter has killed it, by channel
+        self.parked: set[str] = set()  # filters that had no place: an upgrade then is a repair
         self._crashed: dict[Host, list[str]] = {}  # still members; for whom they have counted
         self._logs: dict[tuple[str, str], MemoryLog] = {}  # by host and path, whatever processes do
         self.network = Network(self, calm(options), self._arrive)  # calm until there are faults
@@ -515,6 +517,7 @@ class World(Surroundings):
             self.counts["inputs with used folds"] += 1
         if self._crashed and host.name in self.hubs:
             self._count_crashes()
+        self.parked.update(parked(host.node))
         if host.joined and not host.expelled and is_orphan(host.node):
             self._expelled(host)
         now = machines(host.node)
