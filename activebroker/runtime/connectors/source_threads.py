@@ -20,7 +20,7 @@ from activebroker.protocol.specs import Member
 from activebroker.records import binary_fields
 from activebroker.runtime.connectors.factory import OWN, unpack
 from activebroker.runtime.requests import Requests
-from activebroker.runtime.threads.turns import turn
+from activebroker.runtime.turns import turn
 from activebroker.transport import Transport
 
 if TYPE_CHECKING:
