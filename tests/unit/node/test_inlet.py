@@ -451,3 +451,13 @@ def test_who_was_not_served_all_the_time_gets_nothing_of_what_was_between() -> N
         inlet.received, inlet.had = {"A": (90, 1)}, {"A": (90, 1)}
         assert inlet.missed("A", (90, 3), served) == missed
         assert once_more(inlet, began=(90, 0) if served else None) == expected
+
+
+def test_a_filter_that_has_left_its_supplier_does_not_repeat_a_numbered_batch() -> None:
+    inlet = Inlet(1)
+    opened(inlet, 1, supplier="A")
+    assert shown(inlet.arrived(1, chunk(1, 2))) == [(1, [1, 2])]
+    inlet.arrived(1, end(1))
+    inlet.opened(2, "broker", outlet=92, after=[1], recovers=True)
+    assert shown(inlet.arrived(2, chunk(1, 2))) == []
+    assert shown(inlet.arrived(2, chunk(3, first=2))) == [(2, [3])]

@@ -116,6 +116,7 @@ class Inlet:
         self.broken: list[InFlow] = []  # until `take_broken`
         self.dropped: list[tuple[InFlow, int]] = []  # until `take_dropped`
         self._ended: set[int] = set()  # flows, for those that follow them and open later
+        self._unsaved: set[str] = set()  # suppliers whose last numbered batch is in no checkpoint
         self._finished: set[int] = set()
         self._lost: set[int] = set()
         # Flows that ended unfinished, each with whether it `recovers`: by source, and those whose
@@ -415,11 +416,18 @@ class Inlet:
 
     def _has(self, flow: InFlow, item: Chunk | StreamEnded) -> bool:
         """Whether an item of a numbered batch has come with an earlier attempt. A filter that
-        recovers, or a log, has dropped those itself."""
+        recovers, or a log, has dropped those itself, except those from before it left its supplier.
+        """
         name = supplier_of(item)
         had = self.received.get(name) or self.batches.get(name, NOWHERE)
         may_repeat = flow.supplier is not None or not flow.recovers
-        return may_repeat and is_numbered(had) and item.upto <= had
+        if (may_repeat or name in self._unsaved) and is_numbered(had) and item.upto <= had:
+            return True
+        if may_repeat:
+            self._unsaved.add(name)
+        else:
+            self._unsaved.discard(name)
+        return False
 
     def _has_end(self, end: StreamEnded) -> bool:
         """Whether a source repeats the end of a stream."""
