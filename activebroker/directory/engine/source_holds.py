@@ -102,7 +102,7 @@ def awaits_next_sink(context: Context, root: Root) -> bool:
     """Whether a channel's sources have lost their last sink, and its successor may be coming."""
     if LACKS_SINK not in context.records.of(FLAG, root.name):
         return False
-    if not _is_wanted(root):
+    if not _is_wanted(context, root):
         root.sink_due = math.inf
     elif root.sink_due == math.inf:
         root.sink_due = context.now + EXPECTED_SINK_TIMEOUT
@@ -114,7 +114,7 @@ def awaits_next_sink(context: Context, root: Root) -> bool:
 
 def source_asked(context: Context, root: Root) -> None:
     """A program adds or resumes a source. If filters want events by now, its job is complete."""
-    if _is_wanted(root):
+    if _is_wanted(context, root):
         _expect_no_sink(context, root)
 
 
@@ -123,8 +123,10 @@ def _expect_no_sink(context: Context, root: Root) -> None:
     context.records.delete(FLAG, root.name, LACKS_SINK)
 
 
-def _is_wanted(root: Root) -> bool:
-    interests = (each.interest for each in root.inlets.values())
+def _is_wanted(context: Context, root: Root) -> bool:
+    """A filter at its suppliers has no inlet while the sources are idle."""
+    interests = [each.interest for each in root.inlets.values()]
+    interests += [each.interest for each in context.graph.children(root) if not each.closed]
     return any(FALSE not in (each.predicate, each.further) for each in interests)
 
 
