@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
-from activebroker.core.errors import Cause, NameTaken
+from activebroker.core.errors import Cause, FieldNotSent, NameTaken
 from activebroker.core.names import PARTIAL
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.events import JSON, EventType, TypeDescription, TypeRegistry, load
@@ -72,6 +72,7 @@ class Chain:
         self.replayed = False  # letters may have been
         self.letters: dict[str, list[str]] = {}  # in the end, by kind: their traces
         self.failed: list[dict[str, Any]] = []  # and the fields of their events
+        self.unsent: set[str] = set()  # the letters for a field that was not sent
         self.total: int | None = None  # in the end: the value of the shared object
         self.table = TableHistory()
         self._programs, self._users, self._world = programs, programs.users, programs.world
@@ -373,6 +374,7 @@ class Chain:
         (row,) = records_of(load(type, "", [letter.event]))
         if "trace" in row:
             self.failed.append(row)
+            self.unsent.update([row["trace"]] * letter.error.startswith(FieldNotSent.__name__))
             self._world.counts["projected letters"] += len(row.get("ones", ())) < 2
             return [row["trace"]]
         return list(loads(row["a0_0"])[0]) if row["mark"] == STATE else []

@@ -28,7 +28,7 @@ from activebroker.simulation.jobs.filters import (
     as_reading,
 )
 from activebroker.simulation.jobs.functions import ROWS
-from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of
+from activebroker.simulation.jobs.oracle import Expected, Row, expect, grouped, origins_of, waiting
 from activebroker.simulation.jobs.publishers import Origin, Publishers
 from activebroker.simulation.jobs.readers import ALWAYS, OPTIONAL, Reader
 from activebroker.simulation.jobs.table import DELETABLE
@@ -55,8 +55,15 @@ class Checker:
     closed, so nothing is under way."""
 
     def __init__(
-        self, world: World, chain: Chain, publishers: Publishers, losses: Losses, is_over: bool
+        self,
+        world: World,
+        chain: Chain,
+        publishers: Publishers,
+        losses: Losses,
+        readers: list[Reader],
+        is_over: bool,
     ) -> None:
+        self._readers = readers
         self._world, self._chain, self._job = world, chain, chain.job
         self._publishers, self._losses, self._is_over = publishers, losses, is_over
         self.lossy = [each for each in publishers.all if losses.is_lossy(each)]
@@ -76,6 +83,9 @@ class Checker:
             letters = set(chain.letters.get(link.kind, ()))
             if not is_over and self._is_strict(depth):  # a late event may never have come so far
                 letters |= expect(link, rows, (), chain.job.jumps).late
+            if not is_over and link.kind in ALIGNED and not self._awaits_all(depth):
+                seen = self._seen_below(depth)  # the others may yet turn out to be late
+                letters |= {e for e in waiting(rows) if seen.isdisjoint(origins_of(e))}
             if link.reads == "keys":
                 batches = world.forwarded.get(link.kind, ())
                 self._listed = {trace for batch in batches for trace in values_of(batch, "trace")}
@@ -89,10 +99,19 @@ class Checker:
     def _origins(self, trace: str) -> list[Origin]:
         return [self._publishers.origins[each] for each in origins_of(trace)]
 
-    def violations(self, readers: list[Reader]) -> Iterator[str]:
+    def _seen_below(self, depth: int) -> set[str]:
+        """The published events of which a reader below a link has something."""
+        batches = (e for reader in self._readers if reader.depth > depth for e in reader.batches())
+        traces = (
+            values_of(e, "trace") or [as_reading(content).trace for content in e.contents()]
+            for e in batches
+        )
+        return set(origins_of(" ".join(map(" ".join, traces))))
+
+    def violations(self) -> Iterator[str]:
         for log in self._world.stored_logs.values():
             log.check(whole=True)
-        for reader in readers:
+        for reader in self._readers:
             for wrong in self._read(reader):
                 kind, _, what = wrong.partition(": ")
                 yield f"{kind}: {reader.name}: {what}"
@@ -363,6 +382,9 @@ class Checker:
         else:
             may = expected.poisoned
             must = set() if chain.asked[link.kind] else expected.poisoned
+        was_stopped = any(each.channel == link.kind for each in self._world.costly)
+        if link.projects and link.groups and was_stopped and chain.asked[link.kind]:
+            may = may | chain.unsent  # they have waited at the partitioner with the old `fields=`
         wrong = [trace for trace, count in letters.items() if count > 1 or trace not in may]
         if wrong := [trace for trace in wrong if not self._is_lossy(trace)]:
             yield f"letters: {link.kind} has {wrong} without cause, or twice"

@@ -129,6 +129,13 @@ def grouped(rows: Iterable[Row], key: Callable[[Row], Hashable]) -> dict[Any, li
     return groups
 
 
+def waiting(rows: list[Row]) -> Iterator[str]:
+    """The events that the watermark of their own supplier has not passed."""
+    for own in grouped(rows, lambda row: row.supplier).values():
+        newest = max((row.n for row in own if row.n < WRONG_TIME), default=0)
+        yield from (row.trace for row in own if row.n >= newest - LATENESS)
+
+
 def _late(rows: list[Row], jumps: bool) -> Iterator[str]:
     """With `max_jump`, neither a wrong time advances the watermark, nor a first one by itself."""
     for own in grouped(rows, lambda row: row.supplier).values():

@@ -337,8 +337,11 @@ class Play:
         world.run_for(3.0)  # for the dead letters
         self._programs.start(self._chain.read_letters())
         self._wait(lambda: not self._programs.running)
-        checker = Checker(world, self._chain, self._publishers, self._losses, False)
-        world.violations += checker.violations(self._readers.all)
+        world.violations += self._checker(is_over=False).violations()
+
+    def _checker(self, is_over: bool) -> Checker:
+        readers = self._readers.all
+        return Checker(self._world, self._chain, self._publishers, self._losses, readers, is_over)
 
     def _check(self) -> None:
         world, readers = self._world, self._readers.all
@@ -346,8 +349,8 @@ class Play:
         for own, host, answer in self._publishers.flushes:
             if answer.error and not self._losses.may_refuse_flush(own, host, answer.error):
                 world.violated("acknowledged", f"{own.name} is refused: {answer.error!r}")
-        checker = Checker(world, self._chain, self._publishers, self._losses, True)
-        world.violations += checker.violations(readers)
+        checker = self._checker(is_over=True)
+        world.violations += checker.violations()
         last = [each for each in readers if each.depth == len(self._job.links) and each.has_stayed]
         if not checker.lossy and any(each.has_last() for each in last):
             world.counts["jobs without any loss"] += 1

@@ -88,13 +88,16 @@ class Publisher:
     supplier: Supplier | None = None
     rows: list[Row] = field(default_factory=list)
     acknowledged: int = 0  # so many of them
+    queued: int = 0  # so many of the last are in numbered batches that have had no attempt
     spooled: Spooled | None = None  # in place of `supplier`
 
     @property
     def sent(self) -> list[Row]:
-        """Its rows, without those that its spool has dropped before any node had them."""
+        """Its rows, without those that no node has had: queued ones, and those that its spool has
+        dropped."""
         unsent = self.spooled.dropped - self.spooled.fed if self.spooled else ()
-        return [row for number, row in enumerate(self.rows) if number not in unsent]
+        rows = self.rows[: len(self.rows) - self.queued]
+        return [row for number, row in enumerate(rows) if number not in unsent]
 
 
 class Origin(NamedTuple):
@@ -395,7 +398,7 @@ class Publishers:
             world.spools[own.host].wake()
         elif own.name == BATCHES:
             self._batches.append(encode(type, contents, BATCHES, begin_of(self._number)[1], 0))
-            self._number += 1
+            self._number, own.queued = self._number + 1, own.queued + len(events)
             if len(self._batches) == 1:
                 self._programs.start(self._publish_once(own))
         else:
@@ -445,6 +448,7 @@ class Publishers:
             supply = host.open_supply(opened.result, lambda batch: None)
             supply.keep, supply.is_whole = self._job.keeps, True
             host.publish(opened.result, batch)
+            own.queued = sum(map(len, self._batches)) - len(batch)
             while supply.waiting and supply.closed is None and host.alive:
                 yield LOOK
             closed = yield from programs.ask(host, CloseSupplier(LEFT, BATCHES, supply.keep))
