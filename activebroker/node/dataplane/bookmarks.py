@@ -18,7 +18,6 @@ from activebroker.node.effects import DeliverGap
 from activebroker.protocol.bookmarks import Bookmark, SubscriptionBegan, SupplierEnded
 from activebroker.protocol.flows import FlowDropped, FlowEnded
 from activebroker.protocol.gaps import GapFound, GapRecord
-from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import Offsets, later
 
 log = logging.getLogger(__name__)
@@ -64,7 +63,7 @@ class Bookmarks:
         if (bookmark := self.before.get(inlet.id)) is not None:
             self._positions[inlet.id], inlet.on_hold = _Position(bookmark, is_current=False), True
             inlet.floor = bookmark.floor
-            inlet.batches = {name: at for name, at in bookmark.offsets.items() if is_numbered(at)}
+            inlet.had_batches(bookmark.offsets)
 
     def extended(self, whole: Inlet, part: Inlet) -> None:
         """A subscription across channels has a further one, perhaps from its absence."""

@@ -99,7 +99,6 @@ class Inlet:
         self.direct = False  # fed by suppliers themselves, or by a log
         self.ends = False  # with its flow, though the channel continues
         self.had: Offsets = {}  # how far the subscription had come at the node before
-        self.batches = _NO_FLOOR  # the numbered batches that the subscription had at that node
         self.on_hold = False  # see `dataplane/bookmarks.py`
         self.catch_up: int | None = None  # the flow from a log, which alone is not held
         self.came: Offsets = {}  # how far the filter had come at the node before
@@ -116,7 +115,8 @@ class Inlet:
         self.broken: list[InFlow] = []  # until `take_broken`
         self.dropped: list[tuple[InFlow, int]] = []  # until `take_dropped`
         self._ended: set[int] = set()  # flows, for those that follow them and open later
-        self._unsaved: set[str] = set()  # suppliers whose last numbered batch is in no checkpoint
+        self._batches = _NO_FLOOR  # see `had_batches`
+        self._unsaved: set[str] = set()  # suppliers whose last batch may be in no checkpoint
         self._finished: set[int] = set()
         self._lost: set[int] = set()
         # Flows that ended unfinished, each with whether it `recovers`: by source, and those whose
@@ -277,6 +277,11 @@ class Inlet:
         self.received[supplier] = so_far
         return so_far[1] - had[1]
 
+    def had_batches(self, offsets: Offsets) -> None:
+        """Note the numbered batches that the subscription had at the node before."""
+        self._batches = {name: at for name, at in offsets.items() if is_numbered(at)}
+        self._unsaved.update(self._batches)
+
     def take_dropped(self) -> list[tuple[InFlow, int]]:
         """The items that were dropped since the last call, as (flow, bytes): repeated ones, and
         those after an error."""
@@ -419,9 +424,10 @@ class Inlet:
         recovers, or a log, has dropped those itself, except those from before it left its supplier.
         """
         name = supplier_of(item)
-        had = self.received.get(name) or self.batches.get(name, NOWHERE)
+        had = self.received.get(name) or self._batches.get(name, NOWHERE)
         may_repeat = flow.supplier is not None or not flow.recovers
         if (may_repeat or name in self._unsaved) and is_numbered(had) and item.upto <= had:
+            self.received[name] = had  # also if it came to the node before: it is acknowledged here
             return True
         if may_repeat:
             self._unsaved.add(name)
