@@ -81,6 +81,7 @@ class LettersPosted(Message, frozen=True):
     dropped: dict[str, Count] = {}  # by supplier, the first failure that has no letter
     covered: Covered | None = None
     receipt: Count = 0  # asks for `LettersStored`
+    batches: tuple[str, ...] = ()  # the suppliers whose failed events are of numbered batches
 
 
 class LettersStored(Message, frozen=True):

@@ -14,7 +14,6 @@ from activebroker.directory.model.derivation import NoCheckpoint, Placement
 from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet, Stage
-from activebroker.directory.model.roles import Sink
 from activebroker.directory.model.spools import devices_at, key_of
 from activebroker.directory.model.stage_specs import stage_spec
 from activebroker.matching import union
@@ -117,9 +116,8 @@ def plan_move(
     old = list(channel.stages.values())
     old_outlets = [channel.outlets[stage.id] for stage in old]
     local = request.to == "supplier"
-    new = [Stage(graph.new_id(), node, engine) for node in nodes]
-    for stage in new if isinstance(channel, Sink) else ():
-        stage.stream = graph.stream(stage.id)  # its marks tell by that which place is the later
+    # By their streams, sinks' marks and dead letters tell which place is the later.
+    new = [Stage(id := graph.new_id(), node, engine, graph.stream(id)) for node in nodes]
     by_node = {stage.node: stage for stage in new}
 
     recovered = channel.recovers

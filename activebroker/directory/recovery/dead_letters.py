@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial, reduce
 
 from activebroker.core.errors import Cause, DataUnavailable, ReplayFailed
-from activebroker.core.streams import supplier_in
+from activebroker.core.streams import WITHOUT_INPUT, supplier_in
 from activebroker.directory.engine import failure_reports, gaps
 from activebroker.directory.engine.changes import Ask, Attempt, AwaitStored, Calls, Change
 from activebroker.directory.engine.context import Context, Done
@@ -20,7 +20,7 @@ from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Stage
 from activebroker.directory.model.roles import JoinBranch, Keeper, Log, Sink
 from activebroker.directory.model.spools import devices_at, is_at_suppliers
-from activebroker.directory.recovery import catch_up, stopped_filters
+from activebroker.directory.recovery import batch_letters, catch_up, stopped_filters
 from activebroker.events import projection_of
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.letters import (
@@ -53,11 +53,14 @@ def posted(context: Context, body: LettersPosted) -> None:
     ):
         return  # the stage is of an earlier channel, or its successor gets these events again
     ledger = ledger_of(context, channel)
-    if body.failed:
-        ledger.post(body.failed, body.types)
-        failure_reports.report(context, channel.whole, body.failed)
-        if isinstance(channel, Keeper) and (letters := body.failed[-1].letters):
+    is_final = not (channel.recovers or channel.closed)
+    if failed := batch_letters.without_repeats(context, body, is_final):
+        ledger.post(failed, body.types)
+        failure_reports.report(context, channel.whole, failed)
+        if isinstance(channel, Keeper) and (letters := failed[-1].letters):
             channel.last_error = letters[-1].error
+        if any(each.stream.endswith(WITHOUT_INPUT) for each in failed):
+            checkpointed(context, channel, None)  # that of a move's destination may have come first
     if body.replayed is not None:
         ledger.replayed(body.replayed)
     if body.covered is not None:

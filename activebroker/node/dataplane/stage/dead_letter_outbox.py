@@ -95,6 +95,7 @@ class LetterOutbox(Activity):
         self.urgent = False  # a checkpoint has been taken, and they go before it
         self.resumed: Covered | None = None  # where a sink continues; that goes before them
         self.firsts: dict[str, int] = {}  # by supplier, of those that recovery does not repeat
+        self.batches: set[str] = set()  # see `LettersPosted`
         self._spec = spec
         self._is_stored = spec.durable and not (spec.envelope and spec.envelope.author)
         self._spans: dict[tuple[str, int], _Span] = {}  # by the name and the number of the stream
@@ -165,8 +166,9 @@ class LetterOutbox(Activity):
             Failed(name, each.after, each.upto, each.count, (*each.letters[::-1],), each.overtaken)
             for (name, _), each in self._spans.items()
         )
-        self._spans, self._lost, self.firsts = {}, None, {}
-        return LettersPosted(self._spec.channel, self._spec.id, failed, types, dropped=dropped)
+        spec, batches = self._spec, tuple(sorted(self.batches))
+        self._spans, self._lost, self.firsts, self.batches = {}, None, {}, set()
+        return LettersPosted(spec.channel, spec.id, failed, types, dropped=dropped, batches=batches)
 
     def _new_buckets(self) -> tuple[Bucket, Bucket, Bucket]:
         messages = Bucket(MESSAGES, MESSAGES_A_SECOND)

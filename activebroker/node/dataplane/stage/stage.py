@@ -33,6 +33,7 @@ from activebroker.node.effects import Effect, RunStage, SnapshotStage
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.letters import Covered
+from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offsets, later
 from derivation.protocol import Error, State
 
@@ -355,6 +356,7 @@ class Stage(Assembly):
             taken = (self._piece.upto or self._without_input(lost)) if checkpointer.recovers else {}
             overtaken = not (self.output.commits or self.operator.reorders or result.stopped)
             self.outbox.add(lost, unnamed, checkpointer.inputs, taken, overtaken)
+            self.outbox.batches.update(n for n, at in self._piece.upto.items() if is_numbered(at))
             self.counters.lost(len(lost) + unnamed, result.late)
             self.checkpointer.note_letters()
         return result
