@@ -60,6 +60,7 @@ from activebroker.directory.recovery import (
     epochs,
     missed_ends,
     missed_input,
+    stale_predicates,
 )
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
@@ -230,7 +231,9 @@ class Channels:
         if body.node in self._members:
             note_attempt(self._context, channel, outlet)
             if body.paused is not None:
-                bookmarks.supplier_returned(self._context, channel, body.supplier, *body.paused)
+                context, name, (seq, idle) = self._context, body.supplier, body.paused
+                bookmarks.supplier_returned(context, channel, name, seq, idle)
+                stale_predicates.supplier_returned(context, channel, name, (stream, seq), idle)
             channel.absent.pop(body.supplier, None)
             self._context.recorder.absent(channel, body.supplier)
             for node, notice in log_notices(logs_of(self._graph, channel), [outlet]):

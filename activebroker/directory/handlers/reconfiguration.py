@@ -48,7 +48,7 @@ from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch, Log, Merger, Sequencer, Sink
 from activebroker.directory.placement.at_supplier import SupplierPlacement
-from activebroker.directory.recovery import stopped_filters
+from activebroker.directory.recovery import stale_predicates, stopped_filters
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.delta import difference, digests_of, outline, patched
 from activebroker.filters.shipping.next_version import history, version_of
@@ -124,6 +124,7 @@ def reconfigure(
         yield from offers.before_change(context, placement, head, envelope)
     _with_filter(wiring.graph, body.channel)  # it has ended if it could run nowhere
     before = [each.envelope for each in entry.branches]
+    interests = stale_predicates.interests(heads)
     failure = yield from _change_branches(context, wiring, entry, body.between, body)
     if failure is None and isinstance(channel, Merger):
         failure = yield from _change_parts(context, wiring, channel, body, upgrades)
@@ -138,6 +139,7 @@ def reconfigure(
         yield from _change_branches(context, wiring, entry, after, body)
     for head in heads:
         offers.after_change(context, head)
+    stale_predicates.changed(context, interests)
     if failure is not None:
         raise _error(body, failure)
 

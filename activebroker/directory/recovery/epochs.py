@@ -18,6 +18,7 @@ from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.roles import JoinBranch, Log, Partitioner
+from activebroker.directory.recovery import stale_predicates
 from activebroker.directory.recovery.hook_horizons import published
 from activebroker.matching import COUNTED
 from activebroker.protocol.devices import ForgetDevice
@@ -55,6 +56,7 @@ def supplier_closed(context: Context, body: ReportLosses) -> Change[None]:
             gaps.report(context, root, Cause.SUPPLIER_AWAY, name, body.unacknowledged, seq - 1)
         if body.idle is not None and name in root.absent:
             bookmarks.supplier_returned(context, root, name, seq, body.idle)
+            stale_predicates.supplier_returned(context, root, name, body.end, body.idle)
         yield from _report_losses(context, root, name, body.losses, body.end, returns=False)
 
 
