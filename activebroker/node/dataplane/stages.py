@@ -484,7 +484,7 @@ class Stages:
             if (posted := stage.outbox.take(context.now, urgent)) is not None:
                 for part in in_pages(posted):
                     context.send(context.directory, part, ())
-                if firsts and self.receipts.in_use and not stage.checkpointer.recovers:
+                if firsts and self.receipts.in_use:
                     receipt = self.receipts.expect(spec.channel, firsts)
                     asked = LettersPosted(spec.channel, spec.id, receipt=receipt)
                     context.send(context.directory, asked, ())

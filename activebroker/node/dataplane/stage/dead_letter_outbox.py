@@ -123,10 +123,12 @@ class LetterOutbox(Activity):
             self._lost = deque(maxlen=None if self._spec.durable else MOST_LETTERS)
         first = next(iter(taken), "")
         suffix = suffix_of(first)
+        # A filter that leaves its supplier takes checkpoints, but the move may be rolled back.
+        is_repeated = bool(taken) and (self._spec.recovers or self._spec.spooled)
         for supplier, group in groupby(lost, key=lambda each: each[0].supplier):
             name, run = supplier + suffix, list(group)
             span = self._span(name if name in taken else first, before, taken)
-            if not taken and (seqs := [each.seq for each, _ in run if each.seq >= 0]):
+            if not is_repeated and (seqs := [each.seq for each, _ in run if each.seq >= 0]):
                 self.firsts[supplier] = min(*seqs, self.firsts.get(supplier, seqs[0]))
             span.count += len(run)
             span.overtaken |= overtaken
