@@ -263,7 +263,8 @@ class Channels:
                 "release. Shorten it, or use the same activebroker release on both sides."
             )
         if body.since is not None:
-            channel = past_of(self._graph, channel, body.since)
+            rejoins = body.bookmark is not None and bool(body.bookmark.heard)
+            channel = past_of(self._graph, channel, body.since, rejoins)
         if isinstance(channel, Derived) and any(e.stopped and not e.outlets for e in channel.steps):
             raise FilterStopped(
                 f"The filter of channel {channel.name!r} was stopped: see its errors. Upgrade it, "

@@ -27,9 +27,9 @@ from activebroker.protocol.watermarks import Warn
 NO_SPOOL = "no spool"
 
 
-def past_of(graph: Graph, channel: Channel, since: Since) -> Channel:
-    """The log of a channel, or else the channel if its devices can answer. Raises
-    InvalidSubscription."""
+def past_of(graph: Graph, channel: Channel, since: Since, rejoins: bool = False) -> Channel:
+    """The log of a channel, or else the channel if its devices can answer. A subscription that
+    `rejoins` may be back before them. Raises InvalidSubscription."""
     try:
         return log_since(graph, channel, since)
     except InvalidSubscription:
@@ -37,7 +37,8 @@ def past_of(graph: Graph, channel: Channel, since: Since) -> Channel:
         if not (is_time and isinstance(channel, Root)):
             raise
         # What has asked before is found again, even if all devices have closed by now.
-        if channel.devices or since.had or any(map(reads_spools, graph.children(channel))):
+        has_asked = rejoins or since.had or any(map(reads_spools, graph.children(channel)))
+        if channel.devices or has_asked:
             return channel
         raise
 

@@ -87,7 +87,8 @@ def explains(cost: Cost, inlet: int, above: Sequence[str], error: ActiveBrokerEr
     details = error.details
     if cost.inlet:
         return cost.inlet == inlet and isinstance(error, Undelivered)
-    if cost.channel and not (cost.channel in above and details.get("channel") == cost.channel):
+    is_above = cost.channel in above or cost.channel.removesuffix(".PartialAggregate") in above
+    if cost.channel and not (is_above and details.get("channel") == cost.channel):
         return False
     match error.cause:
         case Cause.LOST_WHEN_STOPPED:  # after a death, where nobody is left who knows why
