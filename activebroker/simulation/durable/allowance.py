@@ -74,7 +74,9 @@ class DurableAllowance(Allowance):
             return super()._absences(consumer, supplier)
         if channel.content.filter is All or any(each.failures for each in world.data):
             return consumer.gaps
-        return min(consumer.gaps, world.absences[consumer.host.name])
+        ends = [at for name, at in world.deaths.items() if name in world.brokers]
+        is_unstored = 2 * sum(at <= consumer.subscribed_at for at in ends) > len(world.brokers)
+        return min(consumer.gaps, world.absences[consumer.host.name] + is_unstored)
 
     def was_absent(self, host: Host) -> bool:
         """A fabric that restarts waits for its programs."""

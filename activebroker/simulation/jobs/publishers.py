@@ -245,6 +245,12 @@ class Publishers:
             else:
                 world.counts["offers without a flow"] += 1
 
+    @property
+    def unwanted_spool(self) -> Spooled | None:
+        """That of a device whose offer the first link does not want."""
+        own = self._silent
+        return None if own is None or self._is_barred(own) else own.spooled
+
     def _open_lane(self, own: Publisher) -> Script[None]:
         def open(lanes: Lanes) -> Lane:
             order: Ordering | None = CAUSAL if self._options.causal and own.root == LEFT else None

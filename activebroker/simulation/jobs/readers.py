@@ -178,6 +178,11 @@ class Readers:
         envelope, spec = code.sink(chain.type_at(chain.depth)), connector(SINK, not is_local)
         yield from chain.add(Derive(chain.name_at(chain.depth), SINK, envelope, at, "", sink=spec))
 
+    def drain(self, spooled: Spooled) -> Script[None]:
+        """In a new fabric, a spool that had a subscriber warns and waits until it has one again."""
+        if spooled.lane is not None and spooled.lane.error is not None:
+            yield from self._subscribe(OWNER, 0, is_late=True)
+
     def ensure_one(self) -> Script[None]:
         """Somebody has to see the last events."""
         depth = self._chain.depth
@@ -229,7 +234,7 @@ class Readers:
             is_late = since is None  # that attempt may have started a replay
             yield AGAIN
         consumer = Consumer(self._chain.channels[name], host, inlet, intake, True, since=since)
-        consumer.interest = interest
+        consumer.interest, consumer.subscribed_at = interest, world.env.now
         # After a restart, only a supplier that was open waits for its former subscriptions.
         consumer.strangers = {BATCHES, *(f"{SOURCE}/p{n}" for n in range(world.options.partitions))}
         self._users.consumers.append(consumer)

@@ -105,6 +105,7 @@ class Consumer:
     last: dict[str, int] | None = None
     since: Since | None = None  # where it begins in a log
     interest: Interest = EVERYTHING
+    subscribed_at: float = 0.0
 
     @property
     def there(self) -> bool:

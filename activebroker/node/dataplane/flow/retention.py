@@ -97,6 +97,10 @@ class Retention(FlowControl):
 
     def acknowledge(self, subscriber: str, upto: Offsets, ended: bool = False) -> None:
         if (acknowledging := self.subscribers.get(subscriber)) is not None:
+            # A subscriber that began within a spool's backlog may count from the backlog's start.
+            known = acknowledging.acknowledged.get(name := self.supplier or "")
+            if known and known[0] == (at := upto.get(name, NOWHERE))[0] and at < known:
+                upto = upto | {name: known}
             acknowledging.acknowledge(upto)
             acknowledging.left = acknowledging.closed and (acknowledging.left or ended)
             self._leave(acknowledging)
