@@ -274,6 +274,7 @@ def plan_offload(
         if above is not None:
             staying = {name: at for name, at in begun.items() if name not in relay.subscribers}
             above.subscribers = staying | {relay.name: {}}
+            above.has_handed_down = True
         channel.inlets[stage.id] = inlet
         if request.consumers is None:
             for each in graph.relays_of(channel, own.supplier):

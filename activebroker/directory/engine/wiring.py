@@ -167,6 +167,10 @@ class Wiring:
             (flow.outlet.node, CloseFlow(flow.outlet.id, flow.id, subscriber)) for flow in flows
         ]
         retained_at = self.graph.retaining(channel, subscriber)
+        # A relay awaits the subscribers that it has handed down, also when the lower one is gone.
+        upper = (each for each in self.graph.relays_of(channel) if each.has_handed_down)
+        outlets = {each.id: each for relay in upper for each in relay.outlets.values()}
+        retained_at = [*({each.id: each for each in retained_at} | outlets).values()]
         channel.subscribers.pop(subscriber, None)
         return [
             *calls,
