@@ -53,6 +53,7 @@ from activebroker.simulation.model.job import (
 from activebroker.simulation.model.rows import values_of
 from activebroker.simulation.model.scenario import SINK_NAMES, SOURCE_NAMES, Step
 from activebroker.simulation.model.systems import Store
+from activebroker.simulation.world.spools import Spooled
 from activebroker.simulation.world.user_records import Consumer
 from activebroker.simulation.world.users import pick
 from predicate_extract import Predicate

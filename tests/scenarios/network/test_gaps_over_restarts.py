@@ -8,6 +8,7 @@ from scene_for_tests import Scene, Source
 from activebroker.core.decoding import decode
 from activebroker.directory.engine.source_holds import awaits_sink
 from activebroker.directory.persistence import format
+from activebroker.directory.recovery import batch_letters, stale_predicates
 from activebroker.events import describe
 from activebroker.node.inputs import InletOpened
 from activebroker.protocol.gaps import ReadGaps
@@ -167,3 +168,10 @@ def test_the_stored_records_are_read():
     assert decode(stored[format.LACK], type=format.Lack) == format.Lack((2, (7, 5)), 5)
     sinks = decode(stored[format.EXPECTED_SINKS], type=format.Expectation)
     assert sinks == format.Expectation(("out",), ("x",))
+
+
+def test_the_stored_records_of_widenings_and_batches_are_read():
+    path = Path(__file__).parents[2] / "unit/storage/stored/late_1.msgpack"
+    stored = decode(path.read_bytes(), type=dict[str, bytes])
+    assert decode(stored[stale_predicates.KIND], type=float) == 1798761600.5
+    assert batch_letters._counted([stored[batch_letters.KIND]]) == {("Checks", 1 << 32): 2}

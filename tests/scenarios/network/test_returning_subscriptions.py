@@ -17,12 +17,13 @@ from activebroker.protocol.requests import (
     EndBatch,
     OpenChannel,
     OpenSupplier,
+    Reconfigure,
     ReportStatus,
     Subscribe,
     SubscribeAcross,
 )
 from activebroker.protocol.specs import LogSpec
-from activebroker.simulation.model.filters import ITEM, All, Count, Item, Twice, envelope_of
+from activebroker.simulation.model.filters import ITEM, Above, All, Count, Item, Twice, envelope_of
 
 
 class Absence(Scene):
@@ -203,6 +204,27 @@ def test_who_comes_while_a_supplier_is_cut_off_is_told_of_what_it_publishes(publ
     scene.net.run_for(1.0)
     assert (told(scene.sink), told(late)) == ([], [("A", 0, 2, 0)] * publishes)
     assert len(scene.ask("hub", ReadGaps(counted))) == publishes
+
+
+@pytest.mark.parametrize("publishes", [False, True])
+@pytest.mark.parametrize(("groups", "is_wider"), [((0, 1, 2), True), ((0,), False)])
+@pytest.mark.parametrize("is_below", [False, True])
+def test_what_a_cut_off_supplier_drops_by_an_old_predicate(is_below, groups, is_wider, publishes):
+    scene = Absence()
+    scene.unsubscribe(scene.sink)
+    channel = scene.derive(Above, "atlanta", scene.derive(All, "dallas") if is_below else "x")
+    scene.subscribe("west", channel)
+    scene.cut_off("east")
+    scene.directory.context.outside.expel("east")
+    scene.ask("west", Reconfigure(channel, envelope_of(Above, groups), "west", 5.0))
+    scene.net.run_for(0.5)
+    if publishes:
+        scene.publish(2)
+    scene.lose("east")
+    scene.rejoin("east")
+    scene.ask("east", OpenSupplier("x", "A", "east", again=True))
+    found = [(e.cause, e.covers("A", 2)) for e in scene.ask("hub", ReadGaps(channel))]
+    assert found == [("filter_changed", True)] * (publishes and is_wider)
 
 
 def test_a_numbered_batch_is_published_again_until_subscriptions_have_it():

@@ -461,3 +461,13 @@ def test_a_filter_that_has_left_its_supplier_does_not_repeat_a_numbered_batch() 
     inlet.opened(2, "broker", outlet=92, after=[1], recovers=True)
     assert shown(inlet.arrived(2, chunk(1, 2))) == []
     assert shown(inlet.arrived(2, chunk(3, first=2))) == [(2, [3])]
+
+
+@pytest.mark.parametrize("source", [{"supplier": "A"}, {"recovers": True}])
+def test_a_batch_that_came_to_the_node_before_is_dropped_and_acknowledged(source) -> None:
+    inlet, first = Inlet(1), chunk(1, 2)
+    inlet.had_batches({"A": first.upto})
+    inlet.opened(1, "s", outlet=91, after=[], **source)
+    assert shown(inlet.arrived(1, first)) == []
+    assert inlet.received == {"A": first.upto}
+    assert shown(inlet.arrived(1, chunk(3, first=2))) == [(1, [3])]

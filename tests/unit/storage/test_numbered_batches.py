@@ -74,6 +74,32 @@ def test_a_batch_that_all_have_is_dropped_when_it_comes_again(tmp_path, own_log,
         assert logged(fabric) == [1, 3, -3, 7, -7]
 
 
+class Fails(ab.FIFOFilter):
+    def enqueue(self, event):
+        assert event.content.cents
+        super().enqueue(event)
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("is_discarded", [False, True])
+def test_a_batch_that_comes_again_makes_no_second_letters(tmp_path, is_discarded):
+    with start(tmp_path) as fabric:
+        deploy(fabric, tmp_path, filter=Totals)
+        checked = fabric.channel("orders").derive(Fails, name="checked", keep=True)
+        checked.log(tmp_path / "checked", at="atlanta")
+        with patch.object(batches, "EndBatch", side_effect=KeyError), pytest.raises(KeyError):
+            once(fabric, 0, 1, 0, 2, 0)
+        until(lambda: len(checked.errors) == 2)
+        if is_discarded:
+            checked.errors.discard()
+    with start(tmp_path) as fabric:
+        assert [once(fabric, 0, 1, 0, 2, 0), once(fabric, 1, 0)] == [4, 1]
+        checked = fabric.channel("checked")
+        until(lambda: any(each.seq >> 32 == 2 for each in checked.errors))
+        seqs = [each.seq % 2**32 for each in checked.errors]
+        assert seqs == ([0] if is_discarded else [1, 3, 0])
+
+
 def test_a_filter_gets_a_batch_that_only_the_logs_have(tmp_path):
     with start(tmp_path) as fabric:
         deploy(fabric, tmp_path, own_log=True, filter=Totals)  # it does not commit its output
