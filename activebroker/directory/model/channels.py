@@ -459,6 +459,7 @@ class Relay(Staged):
     own: Outlet  # the supplier's
     placement: Placement
     interest: Interest  # of its feed: what its subscribers want together
+    ended_feed: tuple[tuple[str, int], ...] = ()  # the places of the relay above, once it is gone
     has_handed_down: bool = False  # some of its subscribers, to a relay below
     newcomers: bool = False  # subscribers that come later are served by it, too
     since: Offsets = field(default_factory=dict)  # from where on the feed has that interest

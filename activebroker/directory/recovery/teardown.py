@@ -266,6 +266,8 @@ class Teardown:
                         self._context.ask(stage.node, Undeploy(stage.id))
                 else:  # its last acknowledgement may be lost, and no successor will repeat it
                     self._release_feeder(relay)
+                for below in (e for e in self._graph.relays_of(channel) if e.above is relay):
+                    below.ended_feed = tuple(relay.places)
                 self.remove_relay(relay)
                 self._queue.go_on()
 
@@ -347,7 +349,12 @@ class Teardown:
         for relay in [each for root in roots for each in self._graph.relays_of(root)]:
             if any(stage.node == name for stage in relay.stages.values()):
                 yield from self.lose_relay(relay)
-            elif relay.own.node == name and not relay.fed:
+                continue
+            if outlets := tuple(id for node, id in relay.ended_feed if node == name):
+                # The end of its feed may not have arrived, and nothing replaces that feed.
+                stages = relay.stages.values()
+                yield from self._wiring.tidy((e.node, ReleaseInlet(e.id, outlets)) for e in stages)
+            if relay.own.node == name and not relay.fed:
                 # What is on its way still arrives; a subscriber that is lost now cannot have it
                 # sent again. A relay that has handed it on may still retain events for it.
                 yield from self._wiring.tidy(

@@ -147,6 +147,10 @@ class Inlets:
         came = inlet.release(outlets)
         if id in self._plane.stages.folds:
             self._plane.touch(id)
+        elif (stage := self._plane.stages.get(id)) and isinstance(stage.spec.role, RelayRole):
+            if outlets and not inlet.flows:  # the relay above it has ended
+                stage.leave_when_empty()
+                self._plane.touch(id)
         self._drop_broken(inlet)
         return came
 
