@@ -42,6 +42,9 @@ class Records:
     # Of a source that numbers records itself. From here on the numbers are "chosen" by what it has
     # just found, so they may differ after a restore; or they have "changed" since an earlier start.
     numbering: Literal["fixed", "chosen", "changed"] = "fixed"
+    # How many numbers after the block belong to records that were left out. A subscription that was
+    # away learns by them what it has missed.
+    skipped: int = 0
 
 
 class Source(Connector, ABC):

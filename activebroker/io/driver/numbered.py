@@ -88,7 +88,9 @@ class Numbered:
         given, count = records.seqs if repeats else None, len(records.block)
         position = b"" if records.position is None else msgspec.msgpack.encode(records.position)
         if given is None or not count:
-            return cls(records, supplier, next_seq, None, next_seq + count, position)
+            start = given if isinstance(given, int) and records.skipped else next_seq
+            after = max(next_seq, start + count + records.skipped)
+            return cls(records, supplier, next_seq, None, after, position)
         seqs = None if isinstance(given, int) else np.asarray(given, np.int64)
         first = given if isinstance(given, int) else int(given[0])
         ascends = seqs is None or (len(seqs) == count and (np.diff(seqs) > 0).all())
@@ -100,7 +102,7 @@ class Numbered:
                 "and add it again."
             )
         after = first + count if seqs is None else int(seqs[-1]) + 1
-        return cls(records, supplier, first, seqs, after, position)
+        return cls(records, supplier, first, seqs, after + records.skipped, position)
 
     def batch(self, decoded: Decoded, type: EventType, now: int) -> Batch | None:
         rows, times = decoded.rows, self.records.times

@@ -158,6 +158,7 @@ class Follower(Feed):
                     first,
                     origin=shown(named(file.cursor.name)),
                     complete=not piece.skipped,
+                    skipped=piece.skipped,
                     urgent=is_cut,
                 )
             )

@@ -122,7 +122,8 @@ class Pipe(Feed):
             self._parquet = ParquetReader(spool, self._shown, Cursor(""))
         piece = self._parquet.read(demand, final=True)
         self._has_ended = piece.is_last
-        return [Records("", piece.block, origin=self._shown, complete=not piece.skipped)]
+        block, skipped = piece.block, piece.skipped
+        return [Records("", block, origin=self._shown, complete=not skipped, skipped=skipped)]
 
 
 def _in_a_thread(stream: Stream) -> Future[bytes]:

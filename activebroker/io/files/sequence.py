@@ -199,6 +199,7 @@ class FileSequence(Feed):
             first,
             origin=shown(name),
             complete=not piece.skipped,
+            skipped=piece.skipped,
             last=self._has_ended,
             progress=1 - left / max(1, self._total),
         )

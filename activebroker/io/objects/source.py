@@ -194,7 +194,12 @@ class ObjectSource(MeasurableSource, ColumnarSource):
         progress = None if self._options.follow else max(0, 1 - left)
         place = "", piece.block, ledger.position(), first
         return Records(
-            *place, origin=origin, complete=not piece.skipped, progress=progress, missed=missed
+            *place,
+            origin=origin,
+            complete=not piece.skipped,
+            progress=progress,
+            missed=missed,
+            skipped=piece.skipped,
         )
 
     def _piece(self, file: ObjectFile) -> Piece:

@@ -141,6 +141,7 @@ class PostgresSource(MeasurableSource):
                 time.sleep(min(left, timeout))
                 return []
             self._steps, self._polled_at, self._is_due = self._poll(), time.monotonic(), False
+        before = self._cursor
         with explaining(f"read {self._name}"):
             rows = next(self._steps, None)
         # Only a poll that has begun after the question shows the end. A long one is a backlog.
@@ -159,7 +160,8 @@ class PostgresSource(MeasurableSource):
                 raise ConnectorFailed(text, cause="unreadable")
             self._has_fitted = len(bad) < len(rows)
         position, is_whole = asdict(self._cursor), self._wanted == TRUE
-        return [Records("", block, position, origin=self._name, complete=is_whole)]
+        skips = int(not (rows or is_whole) and self._cursor != before)  # an unknown number of rows
+        return [Records("", block, position, origin=self._name, complete=is_whole, skipped=skips)]
 
     def close(self) -> None:
         self._opened.close()

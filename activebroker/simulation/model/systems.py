@@ -114,7 +114,10 @@ class TopicSource(Source):
             ]
             if every:
                 seqs, complete = [topic.seq(n) for n in kept], len(kept) == len(every)
-                found.append(Records(name, topic.block(name, kept), after, seqs, complete=complete))
+                start = seqs[-1] + 1 if kept else topic.seq(first)
+                how = name, topic.block(name, kept), after, seqs or start
+                skipped = topic.seq(after - 1) + 1 - start
+                found.append(Records(*how, complete=complete, skipped=skipped))
         return found or (None if topic.ends else [])
 
     def commit(self, positions: Mapping[str, Position]) -> None:
