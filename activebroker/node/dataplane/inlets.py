@@ -147,9 +147,10 @@ class Inlets:
         came = inlet.release(outlets)
         if id in self._plane.stages.folds:
             self._plane.touch(id)
-        elif (stage := self._plane.stages.get(id)) and isinstance(stage.spec.role, RelayRole):
-            if outlets and not inlet.flows:  # the relay above it has ended
-                stage.leave_when_empty()
+        elif outlets and not inlet.flows:
+            stage = self._plane.stages.get(id)
+            if stage is not None and isinstance(stage.spec.role, RelayRole):
+                stage.leave_when_empty()  # the relay above it has ended
                 self._plane.touch(id)
         self._drop_broken(inlet)
         return came
