@@ -261,7 +261,7 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
                 Cause.UNDER_WAY,
             )
         if isinstance(answer, str):
-            raise failure(answer, Cause.REFUSED)
+            raise failure(answer, Cause.UNDER_WAY if answer == BUSY else Cause.REFUSED)
         replayed += answer
     if replayed and not (channel.inlets or isinstance(channel, Sink | Keeper)):
         _report_unread(context, channel, fitting)
