@@ -86,7 +86,7 @@ class Inlets:
 
     def open(self, opened: InletOpened) -> None:
         """Open a subscription's inlet."""
-        inlet = self._plane.inlets[opened.inlet] = Inlet(opened.inlet)
+        inlet = self._plane.inlets[opened.inlet] = Inlet(opened.inlet, is_subscription=True)
         inlet.received.update(opened.received)
         inlet.had.update(opened.received)
         inlet.direct = bool(opened.received) or opened.logged

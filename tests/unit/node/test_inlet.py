@@ -471,3 +471,11 @@ def test_a_batch_that_came_to_the_node_before_is_dropped_and_acknowledged(source
     assert shown(inlet.arrived(1, first)) == []
     assert inlet.received == {"A": first.upto}
     assert shown(inlet.arrived(1, chunk(3, first=2))) == [(1, [3])]
+
+
+def test_a_subscription_takes_nothing_from_before_it_came() -> None:
+    """Its first supplier had rejoined at 1, and it came at 3. Events are sent again with holes."""
+    inlet = Inlet(1, is_subscription=True)
+    inlet.received = {"A": (90, 1)}
+    inlet.opened(1, "s", 91, [], "A", begins=(90, 3), began=(90, 3))
+    assert inlet.received == {"A": (90, 3)}

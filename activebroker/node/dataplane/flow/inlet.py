@@ -84,8 +84,8 @@ class Inlet:
         "totals",
     )
 
-    def __init__(self, id: int) -> None:
-        self.id = id
+    def __init__(self, id: int, is_subscription: bool = False) -> None:
+        self.id, self.is_subscription = id, is_subscription
         self.totals = Counts()  # of a subscription: those of its channel at this node
         self.flows: dict[int, InFlow] = {}
         self.passing: int | None = None  # a flow that takes shared rows, until any flow changes
@@ -367,6 +367,8 @@ class Inlet:
             self._begin(supplier, came if came[0] == begins[0] else begins)
             if self.received.get(supplier, NOWHERE)[0] != begins[0]:
                 self.received[supplier] = self.since[supplier]
+            elif self.is_subscription and began is not None and began[0] == begins[0]:
+                self.took({supplier: began})  # what is sent again before that was for others
 
     def _begin(self, supplier: str, at: Offset) -> None:
         """Note where a stream began, unless that is known already."""
