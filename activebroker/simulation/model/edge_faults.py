@@ -72,7 +72,7 @@ def cost_of_nonsense(frame: tuple[bytes, Any]) -> Cost | None:
     head, buffers = frame
     if not buffers:
         return None
-    if head[:1] == parcel.MARK:
+    if head[:1] in (parcel.MARK, parcel.LETTER):
         return None
     match decode(head).body:
         case Events() as body:
