@@ -45,7 +45,7 @@ class Floors:
         outlets = self._old.root.outlets.values()
         if names := [e.supplier or "" for e in outlets if e.rereads or is_numbered((e.stream, 0))]:
             self._had = of_suppliers((yield from self._old_way()), names)
-            self._passed = of_suppliers((yield from self._received(self._entered, [])), names)
+            self._passed = of_suppliers((yield from self._new_way()), names)
 
     def after_marks(self, at: dict[str, int], absent: tuple[str, ...]) -> Change[None]:
         root = self._old.root
@@ -59,7 +59,7 @@ class Floors:
             if name not in at and (is_numbered(had) or root.sources or name not in root.complete):
                 self.offsets[name] = self._had[name] = had
         if absent:
-            self._passed |= of_suppliers((yield from self._received(self._entered, [])), absent)
+            self._passed |= of_suppliers((yield from self._new_way()), absent)
         if not self._old.sequenced:  # its output does not show which events it was made of
             steps = lineage(self._old)
             recovered = {e: "" for e in steps if e.recovers and e.recovery.fenced}
@@ -88,6 +88,14 @@ class Floors:
     def _old_way(self) -> Change[Offsets]:
         own: Calls = [(self._inlet.node, ReleaseInlet(self._inlet.id, ()))]
         return (yield from self._received(self._left, own if self._old.sequenced else []))
+
+    def _new_way(self) -> Change[Offsets]:
+        """A filter gets no events from before it was derived, even if it has had none since."""
+        found = yield from self._received(self._entered, [])
+        for each in (each for each in self._entered if each.parent.sequenced):
+            began = each.parent.subscribers.get(each.name, {}).items()
+            found = later(found, {name: at for name, at in began if 0 < at[1] < COUNTED})
+        return found
 
     def _received(self, filters: list[Derived], calls: Calls) -> Change[Offsets]:
         """The sequence numbers that have reached these filters. Raises SwitchFailed."""

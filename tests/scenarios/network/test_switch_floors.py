@@ -89,6 +89,21 @@ def test_what_a_supplier_published_while_it_was_away_is_a_gap() -> None:
     assert any(e.consumer and e.covers("A", 3) and e.last == 4 for e in after.intake.gaps)
 
 
+def test_what_was_lost_on_the_old_way_before_the_new_one_began_is_a_gap() -> None:
+    scene = Scene()
+    before, source = scene.subscribe("west", "x"), partition(scene, "east")
+    source.publish(1)
+    scene.settle()
+    scene.net.network.cut("east", "west", 100.0)
+    source.publish(1, 1)
+    counted = scene.derive(Count, "atlanta", host="hub")
+    lose(scene, "east")
+    after = scene.switch(before, counted)
+    partition(scene, "dallas").publish(1, 1, 1, 1)
+    scene.settle()
+    assert (numbers(before, after), told(after)) == ([0, 3], [("A", 1, 2, False)])
+
+
 def test_output_that_a_recovered_filter_has_yet_to_repeat_is_a_gap() -> None:
     scene = Scene()
     before = scene.subscribe("west", scene.derive(HoldBack, "atlanta"))
