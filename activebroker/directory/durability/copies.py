@@ -72,6 +72,7 @@ class Copies:
         self._copies: dict[str, _Copy] = {}  # by id
         self._has: dict[str, int] = {}  # by id, the last write of this epoch
         self._roster_write = 0
+        self._proposed_in = 0  # the epoch in which this directory last began a change of the roster
         self._wanted: tuple[Holder, ...] = ()  # the next roster, whose copies catch up first
         self._absent: dict[str, float] = {}  # since when
         self._retiring: dict[str, Done] = {}
@@ -268,7 +269,13 @@ class Copies:
         roster, now = self.roster, self._context.now
         away = (id for id in roster.holders if id not in self._copies)
         self._absent = {id: self._absent.get(id, now) for id in away} if self.resumed else {}
-        if not self._confirmed or self._records.stored < self._roster_write:
+        if not self._confirmed:
+            return
+        if self._records.stored < self._roster_write:
+            is_own = roster.next and self._proposed_in == self.epoch
+            if is_own and not Roster(roster.next).is_majority(self._copies):
+                # Nobody has the next roster alone yet, so all majorities include an old one.
+                self._set(Roster(roster.current))
             return
         if roster.next:
             self._set(Roster(roster.next))
@@ -284,6 +291,7 @@ class Copies:
             each.id in roster.holders or each.id in self._has for each in wanted
         ):
             self._set(Roster(roster.current, wanted))
+            self._proposed_in = self.epoch
         for id, copy in self._copies.items():
             if not self._takes_part(id):
                 copy.stamp, copy.lacks = None, {}
