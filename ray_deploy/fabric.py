@@ -7,7 +7,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 
-from activebroker.core.errors import InvalidArgument, MissingExtra, UnknownPlace, with_extra
+from activebroker.core.errors import (
+    InvalidArgument,
+    InvalidOption,
+    MissingExtra,
+    UnknownPlace,
+    check_text,
+    with_extra,
+)
 from activebroker.fabric import Fabric
 from activebroker.fabric.http_port import Http, options_of
 from activebroker.protocol.specs import DIRECT
@@ -35,7 +42,11 @@ class RayFabric(Fabric):
     `limits` is what the brokers grant filters: a `Policy`, or the path of a TOML file with a table
     `[limits]`, which this process reads. `http`: as of `Fabric`, in this process.
 
-    Raises Unreachable, AccessDenied, UnknownPlace, MissingExtra.
+    With `detached`, the fabric outlives this process until `terminate`. `RayFabric(name=...)` joins
+    it again, and so does a second call with `detached`: the fabric then keeps its brokers, its key
+    and its options. It needs a cluster that this process has not started.
+
+    Raises Unreachable, AccessDenied, UnknownPlace, InvalidOption, MissingExtra.
     """
 
     def __init__(
@@ -50,7 +61,14 @@ class RayFabric(Fabric):
         data: str | os.PathLike[str] | None = None,
         limits: Policy | str | os.PathLike[str] | None = None,
         http: Http | str | None = None,
+        name: str | None = None,
+        detached: bool = False,
     ) -> None:
+        if name is not None:
+            check_text(name, "fabric's name")
+        elif detached:
+            text = "A detached fabric needs a name by which it is found again: give name=."
+            raise InvalidOption(text, option="name")
         http = options_of(http)
         try:
             from ray_deploy.host import RayHost
@@ -62,13 +80,11 @@ class RayFabric(Fabric):
         places = (
             dict(brokers)
             if isinstance(brokers, Mapping)
-            else {
-                name: Placement() for name in ([brokers] if isinstance(brokers, str) else brokers)
-            }
+            else dict.fromkeys([brokers] if isinstance(brokers, str) else brokers, Placement())
         )
         if not places:
             raise InvalidArgument("A RayFabric needs the name of at least one broker.")
-        self._ray = RayHost(places, address, key, routing, replicated, data, limits)
+        self._ray = RayHost(places, address, key, routing, replicated, data, limits, name, detached)
         super().__init__(host=self._ray, reconnect=reconnect, http=http)
 
     def start_broker(self, name: str, placement: Placement | None = None) -> None:
@@ -121,6 +137,11 @@ class RayFabric(Fabric):
     def stop_broker(self, name: str) -> None:
         """End a broker; its filters move to others. Raises UnknownPlace."""
         self._ray.stop(name, super().stop_broker)
+
+    def terminate(self) -> None:
+        """Close the fabric and end its brokers, also if it is detached. Data directories stay."""
+        self._ray.ends = True
+        self.close()
 
     @property
     def address(self) -> str:

@@ -1,7 +1,8 @@
 """Starts brokers as Ray actors and joins this process to them.
 
 Deployment, placement and the processes are Ray's; events and control messages travel on the
-brokers' own sockets. The actors belong to this process: they end when it does, however it ends.
+brokers' own sockets. Unless the fabric is detached, the actors belong to this process: they end
+when it does, however it ends.
 """
 
 from __future__ import annotations
@@ -13,16 +14,16 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 import ray
-from ray.exceptions import ActorDiedError, GetTimeoutError, RayError
+from ray.exceptions import ActorAlreadyExistsError, ActorDiedError, GetTimeoutError, RayError
 
 from activebroker.core.errors import (
+    AccessDenied,
     ActiveBrokerError,
     Closed,
     NameTaken,
@@ -45,6 +46,7 @@ from activebroker.workers.policy import Policy
 from activebroker.workers.policy_file import check_limits
 from ray_deploy import session
 from ray_deploy.autoscaler import autoscaler_runs
+from ray_deploy.detached import actor_name, actors_of, namespace_of, settings_of
 from ray_deploy.placement import Node, Placement
 
 log = logging.getLogger(__name__)
@@ -57,17 +59,24 @@ STOP = 10.0  # seconds for a broker to stop by itself before its process is kill
 
 
 class BrokerActor:
-    """A broker in a Ray worker process. `fabric` ends the names of all actors of its fabric;
-    `options` are those of `serve`.
+    """A broker in a Ray worker process. `fabric` is in the names of all actors of its fabric,
+    which Ray has in the `namespace`; `options` are those of `serve`.
 
     It joins the fabric again when it was declared dead, and when Ray has started it again: then
     this constructor is all that runs.
     """
 
-    def __init__(self, name: str, key: str, fabric: str, options: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        name: str,
+        key: str,
+        fabric: str,
+        options: Mapping[str, Any],
+        namespace: str | None = None,
+    ) -> None:
         self._name = name
         self._key = key
-        self._fabric = fabric
+        self._fabric, self._namespace = fabric, namespace
         self._options = options
         self._keeper: Keeper | None = None
         self._waits_at = ""  # its address, from before it is in the fabric
@@ -97,6 +106,10 @@ class BrokerActor:
             raise self._error
         keeper = self._keeper
         return (keeper and keeper.has_fabric and keeper.node.transport.address) or ""
+
+    def settings(self) -> tuple[str, Mapping[str, Any]]:
+        """The key and the options, for a process that has found the fabric by its name."""
+        return self._key, self._options
 
     def stop(self, leave: bool = False) -> None:
         """End the broker. `leave`: alone; its filters move elsewhere."""
@@ -135,11 +148,8 @@ class BrokerActor:
 
     def _others(self) -> str:
         """The addresses of the other brokers that are in the fabric, and answer soon."""
-        calls = []
-        for name in map(str, ray.util.list_named_actors()):
-            if name.endswith(self._fabric) and not name.startswith(f"{self._name} (broker "):
-                with suppress(ValueError):  # it has ended since
-                    calls.append(ray.get_actor(name).entrance.remote())
+        actors = actors_of(self._fabric, self._namespace).items()
+        calls = [actor.entrance.remote() for name, (_, actor) in actors if name != self._name]
         return ",".join(filter(None, _addresses(calls)))
 
 
@@ -167,7 +177,8 @@ def _is_spread(runtime: Runtime) -> bool:
 
 class RayHost:
     """`address`: an existing cluster's; None: the one this process is connected to already, or a
-    local one that is started now and ends with the fabric."""
+    local one that is started now and ends with the fabric. A fabric with a `name` is detached: it
+    is joined if it runs, and else started if the host `creates` it."""
 
     def __init__(
         self,
@@ -178,21 +189,25 @@ class RayHost:
         replicated: bool = True,
         data: str | os.PathLike[str] | None = None,
         limits: Policy | str | os.PathLike[str] | None = None,
+        name: str | None = None,
+        creates: bool = True,
     ) -> None:
         check_policy(routing)
-        self._options = {
+        self._options: Mapping[str, Any] = {
             "routing": routing,
             "replicated": replicated,
             "limits": check_limits(limits),
         }
         self._replicated = replicated
         self.data = None if data is None else Path(data).absolute()
-        self.key = key or generate_key()
+        self.key, self._given_key = key or generate_key(), key
         self.signing_key = signing_key(self.key)
         self._address = ""  # of the first broker
         self._brokers = brokers
         # Tells its actors from those of others in Ray's list.
-        self._fabric = f"of fabric {secrets.token_hex(4)})"
+        self._fabric = name or secrets.token_hex(4)
+        self._namespace, self._creates = name and namespace_of(name), creates
+        self.ends = True  # its brokers, with `close`
         self._numbers = itertools.count(1)
         self._cluster_address = address
         self._actors: dict[str, Any] = {}
@@ -215,6 +230,7 @@ class RayHost:
         if self._joined is None:
             self._open()
             self._joined = JoinedHost(self.address, self.key)
+            self.ends = self._namespace is None
         else:
             self._check_lives()
         runtime = self._joined.open(on_failures, succession)
@@ -233,7 +249,9 @@ class RayHost:
         return runtime
 
     def _open(self) -> None:
-        self._session = session.use(self._cluster_address)
+        self._session = session.use(self._cluster_address, may_start=self._namespace is None)
+        if self._namespace is not None and self._find():
+            return
         options = self._place(self._brokers)
         # All processes start at once, which takes a while; the first serves, the others join it.
         first, *others = options
@@ -244,6 +262,47 @@ class RayHost:
             return
         (self._address,) = self._serve([first], None)
         self._serve(others, self.address)
+
+    def _find(self) -> bool:
+        """Take the brokers and the settings of a detached fabric. Returns whether it runs."""
+        if not (found := actors_of(self._fabric, self._namespace)):
+            if not self._creates:
+                raise UnknownPlace(
+                    f"The Ray cluster has no fabric {self._fabric!r}: start it with "
+                    f"RayFabric(name={self._fabric!r}, detached=True)."
+                )
+            return False
+        self.ends = False
+        self._actors = {name: actor for name, (_, actor) in found.items()}
+        self._nodes = dict.fromkeys(found)
+        key, self._options = settings_of(self._fabric, list(self._actors.values()))
+        if self._given_key not in (None, key):
+            raise AccessDenied(f"The fabric {self._fabric!r} has another key: leave key= out.")
+        self.key, self.signing_key = key, signing_key(key)
+        self._replicated = self._options["replicated"]
+        self.data = self._options["data"] and self._options["data"].parent
+        end = time.monotonic() + RESUMING  # another process may be starting it
+        while not (addresses := self._addresses()):
+            if time.monotonic() > end:
+                raise Unreachable(
+                    f"The brokers of the fabric {self._fabric!r} run, but are in no fabric: see "
+                    "their logs. To begin anew, end them with ray.kill."
+                )
+            time.sleep(0.1)
+        self._address = addresses
+        return True
+
+    def _addresses(self) -> str:
+        found = _addresses([each.address.remote() for each in self._actors.values()])
+        return ",".join(filter(None, found))
+
+    def _refresh(self) -> None:
+        """Other processes may have started and stopped brokers of a detached fabric."""
+        if self._namespace is not None:
+            found = actors_of(self._fabric, self._namespace)
+            self._actors = {name: actor for name, (_, actor) in found.items()}
+            self._nodes = {name: self._nodes.get(name) for name in found}
+            self._numbers = itertools.count(1 + max((n for n, _ in found.values()), default=0))
 
     def _resume(self, names: list[str]) -> str:
         """Start brokers with data directories together, since each may have to wait for the others.
@@ -273,9 +332,9 @@ class RayHost:
 
     def start(self, name: str, placement: Placement) -> None:
         """Start one more broker. Raises NameTaken, UnknownPlace, Unreachable."""
+        self._check_connected()
         if name in self._actors:
             raise NameTaken(f"There is a broker {name!r} already: choose another name.")
-        self._check_connected()
         self._create(name, self._place({name: placement})[name], placement.zone)
         try:
             self._serve([name], self.address)
@@ -285,6 +344,7 @@ class RayHost:
 
     def stop(self, name: str, dismiss: Callable[[str], None]) -> None:
         """Let a broker leave the fabric, and end it. Raises UnknownPlace."""
+        self._check_connected()
         first, *others = self._actors
         others = [first, *others] if others and self._replicated else others
         if name not in others:
@@ -292,7 +352,6 @@ class RayHost:
             raise UnknownPlace(
                 f"There is no broker {name!r} to stop.{why}" + suggestion(name, others)
             )
-        self._check_connected()
         if self.data is None:
             self._end({name: self._actors.pop(name)}, leave=True)
         else:
@@ -302,11 +361,14 @@ class RayHost:
     def close(self) -> None:
         """Stop the actors, and Ray if this was the last to use what a fabric started."""
         with self._closing:
-            actors, self._actors = self._actors, {}
             if self._session is None:
                 return
-            if session.current() == self._session:  # else Ray has ended them with the connection
-                self._end(actors)
+            # Without the connection, Ray has ended them.
+            if self.ends and session.current() == self._session:
+                if self._joined is not None:  # else another process may have won the name
+                    self._refresh()
+                self._end(self._actors)
+            self._actors = {}
             session.release(self._session)
             self._session = None
 
@@ -318,10 +380,12 @@ class RayHost:
                     "This process's connection to the Ray cluster has ended, and the fabric with "
                     "it: make a new RayFabric."
                 )
+            self._refresh()
+            if not self._actors and self._namespace is not None:
+                raise Closed(f"The fabric {self._fabric!r} was terminated.")
             if self.data is not None:  # its brokers come back, perhaps at other addresses
-                found = _addresses([each.address.remote() for each in self._actors.values()])
-                if self._joined is not None and any(found):
-                    self._joined.seeds = ",".join(filter(None, found))
+                if self._joined is not None and (found := self._addresses()):
+                    self._joined.seeds = found
                 return
             holders = list(self._actors)[: None if self._replicated else 1]
             if set(_addresses([self._actors[each].address.remote() for each in holders])) == {""}:
@@ -337,6 +401,7 @@ class RayHost:
                 "This process's connection to the Ray cluster has ended, as by ray.shutdown(), and "
                 "the fabric's brokers with it: make a new RayFabric."
             )
+        self._refresh()
 
     def _place(self, brokers: Mapping[str, Placement]) -> dict[str, dict[str, Any]]:
         """The actor options of new brokers. Those that may run anywhere are spread, since a machine
@@ -352,7 +417,9 @@ class RayHost:
         return {name: options[name] for name in brokers}
 
     def _create(self, name: str, options: dict[str, Any], zone: str) -> None:
-        shown = f"{name} (broker {next(self._numbers)} {self._fabric}"
+        shown = actor_name(name, next(self._numbers), self._fabric)
+        if self._namespace is not None:
+            options = {**options, "lifetime": "detached", "namespace": self._namespace}
         if not self._actors and not self._replicated and self.data is None:
             options = {**options, "max_restarts": 0}
         try:
@@ -360,9 +427,14 @@ class RayHost:
         except ValueError as error:
             raise UnknownPlace(f"Ray takes no such Placement for {name!r}: {error}") from error
         data = None if self.data is None else self.data / quote(name, safe="").replace(".", "%2E")
-        self._actors[name] = kind.remote(
-            name, self.key, self._fabric, {**self._options, "zone": zone, "data": data}
-        )
+        own = {**self._options, "zone": zone, "data": data}
+        try:
+            self._actors[name] = kind.remote(name, self.key, self._fabric, own, self._namespace)
+        except ActorAlreadyExistsError as error:
+            raise NameTaken(
+                f"Another process is starting the broker {name!r} of the fabric {self._fabric!r}. "
+                "Try again."
+            ) from error
 
     def _serve(self, names: list[str], join_address: str | None) -> list[str]:
         calls = [self._actors[name].serve.remote(join_address) for name in names]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from activebroker.core.errors import UnknownPlace, suggestion
 
 Node = dict[str, Any]  # as `ray.nodes()` describes it
+_BUILT_IN = {"CPU": "num_cpus", "GPU": "num_gpus", "memory": "memory"}  # with their actor options
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,8 +23,10 @@ class Placement:
 
     `node` is a Ray node's name, IP address or id. `near` is a supplier, or any process of the
     fabric: a node on the same machine; only for a broker that is started later than those.
-    `resources` are custom resources that the broker takes, `labels` must be labels of the node.
-    `cpus` is what the broker reserves: none by default, since a broker is idle most of the time.
+    `resources` are custom resources that the broker takes. `labels` are Ray's label selectors: a
+    value, `"!spot"`, `"in(a,b)"` or `"!in(a,b)"`. `cpus`, `gpus` and `memory`, in bytes, are what
+    the broker reserves: none by default, since a broker is idle most of the time. Its filters find
+    their GPUs in `CUDA_VISIBLE_DEVICES`.
 
     `restarts`: how often Ray starts it again when its process or its node dies, by default always.
     It comes back without filters: they have moved elsewhere, or are moving. The first broker of a
@@ -39,11 +42,13 @@ class Placement:
     cpus: float = 0
     restarts: int = -1
     zone: str = ""
+    gpus: float = 0
+    memory: int = 0
 
     @property
     def is_free(self) -> bool:
         """Whether any node will do."""
-        return not (self.node or self.resources or self.labels or self.cpus)
+        return not (self.node or self.labels or self._amounts())
 
     def expected(self, nodes: list[Node], taken: Sequence[Node] = ()) -> Node | None:
         """The live node where the broker is likely to run; None if none fits. `taken` has the node
@@ -78,20 +83,25 @@ class Placement:
             )
         chosen = self.expected(nodes, taken)
         if chosen is None and (self.node is not None or not scales()):
+            nodes_have = "; ".join(_described(each, self._amounts()) for each in named)
             raise UnknownPlace(
                 f"No live node of the Ray cluster has all of {self._wanted()}. There are "
-                f"{'; '.join(map(_described, named))}. Start one that has "
+                f"{nodes_have}. Start one that has "
                 "(`ray start --num-cpus=... --resources=... --labels=...`), or ask for less."
             )
-        options: dict[str, Any] = {"num_cpus": self.cpus, "max_restarts": self.restarts}
+        custom = self._amounts()
+        options: dict[str, Any] = {"num_cpus": 0, "max_restarts": self.restarts}
+        options |= {
+            option: custom.pop(name) for name, option in _BUILT_IN.items() if name in custom
+        }
         if chosen is not None and (self.node is not None or self.is_free):
             from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
             options["scheduling_strategy"] = NodeAffinitySchedulingStrategy(
                 chosen["NodeID"], soft=self.is_free
             )
-        if self.resources:
-            options["resources"] = self.resources
+        if custom:
+            options["resources"] = custom
         if self.labels:
             options["label_selector"] = self.labels
         return options
@@ -103,13 +113,13 @@ class Placement:
     def _fits(self, node: Node) -> bool:
         """Whether a node has it all, in use now or not."""
         total = node["Resources"]
-        return (
-            all(total.get(name, 0) >= amount for name, amount in self._amounts().items())
-            and self.labels.items() <= _labels(node).items()
-        )
+        has_room = all(total.get(name, 0) >= amount for name, amount in self._amounts().items())
+        labels = _labels(node)
+        return has_room and all(_selects(e, labels.get(key)) for key, e in self.labels.items())
 
     def _amounts(self) -> dict[str, float]:
-        return ({"CPU": self.cpus} if self.cpus else {}) | self.resources
+        reserved = zip(_BUILT_IN, (self.cpus, self.gpus, self.memory), strict=True)
+        return {name: amount for name, amount in reserved if amount} | self.resources
 
     def _wanted(self) -> str:
         parts = self._amounts() | self.labels
@@ -146,10 +156,18 @@ def _labels(node: Node) -> dict[str, str]:
     return node.get("Labels") or {}
 
 
-def _described(node: Node) -> str:
+def _selects(selector: str, label: str | None) -> bool:
+    """Whether one of Ray's label selectors holds for a node's label; None if it lacks that."""
+    wanted = str(selector).removeprefix("!")
+    is_list = wanted.startswith("in(") and wanted.endswith(")")
+    values = [each.strip() for each in wanted[3:-1].split(",")] if is_list else [wanted]
+    return (label in values) == (wanted == selector)
+
+
+def _described(node: Node, wanted: Collection[str]) -> str:
     """A node's name and what it has of what a placement can ask for."""
     own = ("node:", "memory", "object_store_memory")  # what Ray makes of each node by itself
-    resources = {k: v for k, v in node["Resources"].items() if not k.startswith(own)}
+    resources = {k: v for k, v in node["Resources"].items() if k in wanted or not k.startswith(own)}
     labels = {k: v for k, v in _labels(node).items() if not k.startswith("ray.io/")}
     has = ", ".join(f"{name}={value:g}" for name, value in sorted(resources.items()))
     marked = ", ".join(f"{name}={value}" for name, value in sorted(labels.items()))

@@ -17,12 +17,13 @@ from functools import partial
 from urllib.parse import urlsplit
 
 import ray
+from ray._private import worker
 from ray._private.authentication.authentication_token_setup import ensure_token_if_auth_enabled
 from ray._private.services import canonicalize_bootstrap_address
 from ray._raylet import GcsClient  # type: ignore[attr-defined]
 from ray.exceptions import RayError
 
-from activebroker.core.errors import AccessDenied, MissingExtra, Unreachable
+from activebroker.core.errors import AccessDenied, InvalidOption, MissingExtra, Unreachable
 from ray_deploy.isolation import isolated, token_required
 
 VARIABLE = "RAY_ADDRESS"
@@ -42,19 +43,22 @@ def current() -> str | None:
     return str(ray.get_runtime_context().get_worker_id())
 
 
-def use(address: str | None) -> str:
-    """Connect, unless this process is connected already; return the connection's id.
+def use(address: str | None, may_start: bool = True) -> str:
+    """Connect, unless this process is connected already; return the connection's id. Unless it
+    `may_start` one, the cluster must not be this process's own.
 
     Raises Unreachable, AccessDenied, MissingExtra.
     """
     with _lock:
         if (session := current()) is None:
-            _connect(address)
+            _connect(address, may_start)
             session = current()
             assert session is not None
             _users[session] = 0
         else:
             _check_same(address)
+            if not may_start and _is_own_cluster():
+                raise _no_cluster()
         if session in _users:
             _users[session] += 1
         return session
@@ -74,7 +78,7 @@ def release(session: str) -> None:
                 _settings.close()
 
 
-def _connect(given: str | None) -> None:
+def _connect(given: str | None, may_start: bool) -> None:
     where = given if given not in (None, "auto") else os.environ.get(VARIABLE) or given
     _settings.close()  # of a cluster that was ended by `ray.shutdown()`
     init = partial(ray.init, logging_level=logging.WARNING, log_to_driver=False)
@@ -84,6 +88,8 @@ def _connect(given: str | None) -> None:
             _knock(where, address)
             init(address=given)
             return
+        if not may_start:
+            raise _no_cluster()
         with ExitStack() as settings, isolated():
             settings.enter_context(token_required())
             init(address="local", include_dashboard=False)
@@ -102,6 +108,20 @@ def _connect(given: str | None) -> None:
             f"alive (`ray status --address=...`)? Without an address, as argument or in "
             f"{VARIABLE}, a local one is started."
         ) from error
+
+
+def _is_own_cluster() -> bool:
+    """Whether the cluster's head was started by this process's connection, and ends with it."""
+    node = None if ray.util.client.ray.is_connected() else worker.global_worker.node
+    return node is not None and bool(node.is_head())
+
+
+def _no_cluster() -> InvalidOption:
+    return InvalidOption(
+        "A fabric with a name needs a Ray cluster that outlives this process: start one with "
+        f"`ray start --head`, and give its address as address= or in {VARIABLE}.",
+        option="name",
+    )
 
 
 def _knock(where: str | None, address: str) -> None:

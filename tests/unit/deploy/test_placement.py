@@ -31,6 +31,9 @@ NODES = [
     [
         Placement(cpus=100),
         Placement(cpus=4.5),
+        Placement(gpus=0.5),
+        Placement(labels={"zone": "!in(east, west)"}),
+        Placement(labels={"zone": "!east", "disk": "!fast"}),
         Placement(resources={"copper": 1}),
         Placement(resources={"gold": 3}),
         Placement(resources={"gold": 1, "silver": 1}),
@@ -95,3 +98,27 @@ def test_with_an_autoscaler_only_a_named_node_has_to_be_there() -> None:
     assert options["resources"] == {"copper": 1} and "scheduling_strategy" not in options
     with pytest.raises(UnknownPlace):
         Placement(node=EAST, resources={"copper": 1}).options(NODES, scales=lambda: True)
+
+
+@pytest.mark.parametrize(
+    ("labels", "node"),
+    [
+        ({"zone": "!east"}, WEST),
+        ({"disk": "!fast"}, EAST),
+        ({"zone": "in(north, west)"}, WEST),
+        ({"zone": "!in(north,east)"}, WEST),
+        ({"disk": "!in(fast)"}, EAST),
+    ],
+)
+def test_labels_are_selectors(labels, node) -> None:
+    assert Placement(labels=labels).expected(NODES)["NodeName"] == node
+    assert Placement(labels=labels).options(NODES)["label_selector"] == labels
+
+
+@pytest.mark.parametrize("gpus", [{"gpus": 1}, {"resources": {"GPU": 1}}])
+def test_what_ray_knows_itself_is_no_custom_resource(gpus) -> None:
+    node = {**NODES[0], "Resources": {"GPU": 1.0, "memory": 1e9}}
+    options = Placement(memory=1 << 20, **gpus).options([node])
+    assert options == {"num_cpus": 0, "num_gpus": 1, "memory": 1 << 20, "max_restarts": -1}
+    with pytest.raises(UnknownPlace, match=r"memory=2000000000.*memory=1e\+09"):
+        Placement(memory=2 * 10**9).options([node])

@@ -1,0 +1,57 @@
+"""Finds the actors of a fabric that outlives the process that has started it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import ray
+from ray.exceptions import GetTimeoutError, RayError
+
+from activebroker.core.errors import Unreachable
+
+ASK = 30.0  # seconds for a broker to answer, which Ray may be starting again
+
+
+class Settings(NamedTuple):
+    """What a broker was started with."""
+
+    key: str
+    options: Mapping[str, Any]
+
+
+def namespace_of(name: str) -> str:
+    return f"activebroker.{name}"
+
+
+def actor_name(broker: str, number: int, fabric: str) -> str:
+    return f"{broker} (broker {number} of fabric {fabric})"
+
+
+def actors_of(fabric: str, namespace: str | None) -> dict[str, tuple[int, Any]]:
+    """The number and the handle of each broker of a fabric, in the order of their start."""
+    found = []
+    for each in ray.util.list_named_actors(all_namespaces=True):
+        assert isinstance(each, dict)
+        start = each["name"].removesuffix(f" of fabric {fabric})")
+        broker, _, number = start.rpartition(" (broker ")
+        if number.isdecimal() and namespace in (None, each["namespace"]):
+            with suppress(ValueError):  # it has ended since
+                found.append((int(number), broker, ray.get_actor(each["name"], each["namespace"])))
+    return {broker: (number, actor) for number, broker, actor in sorted(found, key=lambda e: e[0])}
+
+
+def settings_of(fabric: str, actors: list[Any]) -> Settings:
+    """The settings of the first broker that answers. Raises Unreachable."""
+    calls = [each.settings.remote() for each in actors]
+    while calls:
+        answered, calls = ray.wait(calls, timeout=ASK)
+        if not answered:
+            break
+        with suppress(RayError, GetTimeoutError):
+            return Settings(*ray.get(answered[0]))
+    raise Unreachable(
+        f"No broker of the fabric {fabric!r} has answered within {ASK:g} s: Ray may have no node "
+        "for them. See `ray status`."
+    )
