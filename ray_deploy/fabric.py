@@ -139,8 +139,11 @@ class RayFabric(Fabric):
         self._ray.stop(name, super().stop_broker)
 
     def terminate(self) -> None:
-        """Close the fabric and end its brokers, also if it is detached. Data directories stay."""
-        self._ray.ends = True
+        """Close the fabric and end its brokers, also if it is detached. Data directories stay.
+
+        Raises Closed if this process has left a detached fabric already.
+        """
+        self._ray.end_with_close()
         self.close()
 
     @property

@@ -207,7 +207,7 @@ class RayHost:
         # Tells its actors from those of others in Ray's list.
         self._fabric = name or secrets.token_hex(4)
         self._namespace, self._creates = name and namespace_of(name), creates
-        self.ends = True  # its brokers, with `close`
+        self._ends = True  # its brokers, with `close`
         self._numbers = itertools.count(1)
         self._cluster_address = address
         self._actors: dict[str, Any] = {}
@@ -230,7 +230,7 @@ class RayHost:
         if self._joined is None:
             self._open()
             self._joined = JoinedHost(self.address, self.key)
-            self.ends = self._namespace is None
+            self._ends = self._namespace is None
         else:
             self._check_lives()
         runtime = self._joined.open(on_failures, succession)
@@ -272,7 +272,7 @@ class RayHost:
                     f"RayFabric(name={self._fabric!r}, detached=True)."
                 )
             return False
-        self.ends = False
+        self._ends = False
         self._actors = {name: actor for name, (_, actor) in found.items()}
         self._nodes = dict.fromkeys(found)
         key, self._options = settings_of(self._fabric, list(self._actors.values()))
@@ -358,13 +358,22 @@ class RayHost:
             dismiss(name)  # so that its data directory does not count any more
             ray.kill(self._actors.pop(name))
 
+    def end_with_close(self) -> None:
+        """Let `close` end the brokers of a detached fabric too. Raises Closed."""
+        if not self._ends and (self._session is None or session.current() != self._session):
+            raise Closed(
+                f"This process has left the fabric {self._fabric!r}, which still runs. To end it, "
+                f"call RayFabric(name={self._fabric!r}).terminate()."
+            )
+        self._ends = True
+
     def close(self) -> None:
         """Stop the actors, and Ray if this was the last to use what a fabric started."""
         with self._closing:
             if self._session is None:
                 return
             # Without the connection, Ray has ended them.
-            if self.ends and session.current() == self._session:
+            if self._ends and session.current() == self._session:
                 if self._joined is not None:  # else another process may have won the name
                     self._refresh()
                 self._end(self._actors)

@@ -8,7 +8,7 @@ import ray
 from brokers_for_tests import PATIENCE, until
 
 import activebroker as ab
-from activebroker.core.errors import AccessDenied, InvalidOption, UnknownPlace
+from activebroker.core.errors import AccessDenied, Closed, InvalidOption, UnknownPlace
 from ray_deploy import RayFabric
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(180)]
@@ -49,6 +49,8 @@ def test_it_outlives_a_killed_driver_until_it_is_terminated(ray_cluster, tmp_pat
         RayFabric(name="prod", key=ab.generate_key())
     with RayFabric(name="prod") as fabric:
         fabric.start_broker("later")
+    with pytest.raises(Closed, match="still runs"):
+        fabric.terminate()
     fabric = RayFabric(["other"], name="prod", detached=True)
     try:
         brokers = {each["name"] for each in fabric.status()["members"] if each["broker"]}
