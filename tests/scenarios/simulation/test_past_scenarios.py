@@ -61,7 +61,7 @@ FOUND = {
     "a replay begins at the front of the log": 2,
     "a recovered filter reads on at the end of the log": 2,
     "statistics are of the first event of a batch": 2,
-    "one event too many is skipped": 9,
+    "one event too many is skipped": 3,
 }
 
 
