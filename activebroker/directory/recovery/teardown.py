@@ -407,6 +407,11 @@ class Teardown:
                 remedy = "Its state is kept: upgrade the filter, or close the channel."
                 yield from self._shelve(channel, f"{lost}, and {why}. {remedy}", why.cause)
                 return
+            if isinstance(channel, Log) and channel.spec.in_store and not channel.closed:
+                # If it ended, new suppliers would be acknowledged without the store.
+                remedy = "Close the log, and call channel.log(...) again."
+                yield from self._shelve(channel, f"{lost}, and {why}. {remedy}", why.cause)
+                return
             remedy = "Repair its filter, if it is the cause, and derive the channel again."
             yield from self.abandon(channel, f"{lost}, and {why}. {remedy}", why.cause)
 
