@@ -47,6 +47,8 @@ _CODES: dict[type, int] = {
 TYPES = {_INT: pa.int64(), _FLOAT: pa.float64(), _STR: pa.string(), _BOOL: pa.bool_()}
 _TEXT = pa.large_binary()
 _EXACT = 2**53  # a float holds all integers up to here
+LEAST_PACKED = 256  # floats; from here on, packing them is quicker than checking their classes
+_PACKED_FLOAT = np.dtype([("tag", "u1"), ("value", ">f8")])
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -64,6 +66,9 @@ class JsonField:
     @classmethod
     def of(cls, objects: Sequence[Any]) -> JsonField:
         """The field of values that `json.loads` can return, and of the sentinels."""
+        if len(objects) >= LEAST_PACKED and type(objects[0]) is float:
+            with suppress(TypeError, ValueError, OverflowError, RecursionError):
+                return cls(_floats(objects))
         if len(objects) and type(objects[0]) is str:
             with suppress(TypeError, ValueError):  # Arrow checks the class of each
                 return cls(_array(objects, _STR))
@@ -194,6 +199,16 @@ def _array(objects: Any, code: int) -> pa.Array:
     if code == _FLOAT and np.isfinite(array.to_numpy(False)).sum() + array.null_count < len(array):
         raise ValueError("a float is not finite")
     return array
+
+
+def _floats(objects: Sequence[Any]) -> pa.Array:
+    """The column of finite floats, from their MessagePack form. Raises for any other value."""
+    packed = msgspec.msgpack.encode(objects)
+    items = np.frombuffer(packed, _PACKED_FLOAT, offset=3 if len(objects) < 1 << 16 else 5)
+    values = items["value"].astype(np.float64)
+    if len(items) != len(objects) or (items["tag"] != 0xCB).any() or not np.isfinite(values).all():
+        raise ValueError("a value is not a finite float")
+    return pa.array(values)
 
 
 def _mixed(objects: Sequence[Any]) -> JsonField:

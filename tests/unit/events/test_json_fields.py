@@ -1,6 +1,7 @@
 """The columns of a batch of `Json` mean what `json.loads` makes of its texts."""
 
 import json
+import math
 import random
 from contextlib import suppress
 
@@ -11,6 +12,7 @@ from activebroker import events
 from activebroker.core.errors import ProtocolError
 from activebroker.events import JSON, concat, dump, load
 from activebroker.events.columns import json_rows
+from activebroker.events.columns.json_field import LEAST_PACKED, JsonField
 from activebroker.events.columns.json_text import dumps, is_json
 from activebroker.events.json_fields import MISSING, UNREADABLE, json_batch, json_fields, misfits
 from activebroker.filters.runners.json_runs import coalesced
@@ -206,3 +208,14 @@ def test_a_strict_projection_hides_the_cached_fields_that_it_lacks():
     json_fields(batch, [("b",)])
     cut = batch.project((("a",),)).as_type(JSON.project((("a",),), strict=True))
     assert json_fields(cut, [("b",)])["b",].objects() == [UNREADABLE] * 40
+
+
+@pytest.mark.parametrize("count", [LEAST_PACKED, 70_000])
+@pytest.mark.parametrize(
+    "odd", [-0.0, 1, 2**70, True, None, "12345678", "\ud800", [1] * 8, {}, math.inf, MISSING]
+)
+def test_one_other_value_among_many_floats_keeps_its_meaning(count, odd):
+    for place in (1, count - 1):
+        values = [n / 7 for n in range(count)]
+        values[place] = odd
+        assert repr(JsonField.of(values).objects()) == repr(values)
