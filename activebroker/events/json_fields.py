@@ -87,12 +87,14 @@ def _with_rare_bytes(texts: pa.Array) -> npt.NDArray[np.int64]:
     data, offsets, places = payload(texts), offsets_of(texts), [np.empty(0, np.int64)]
     for start in range(0, len(data), _CACHED):
         part = data[start : start + _CACHED + 1].to_pybytes()
-        first, second = np.frombuffer(part, np.uint8)[:-1], np.frombuffer(part, np.uint8)[1:]
-        is_rare = (first - np.uint8(ord("0")) < 10) & (second | np.uint8(32) == ord("e"))
-        for word in (b"\\u", b"Na", b"In"):
-            if word[:1] in part:
-                is_rare |= (first == word[0]) & (second == word[1])
-        places.append(is_rare.nonzero()[0] + start)
+        words = [word for word in (b"\\u", b"Na", b"In") if word[:1] in part]
+        for odd in (0, 1):  # each pair of bytes is one number
+            pairs = np.frombuffer(part, "<u2", (len(part) - odd) // 2, odd)
+            is_rare = pairs & 0xDFF0 == 0x4530  # one of 0123456789:;<=>? and then e or E
+            for word in words:
+                is_rare |= pairs == int.from_bytes(word, "little")
+            if is_rare.any():
+                places.append(2 * is_rare.nonzero()[0] + odd + start)
     found = np.diff(offsets) > _LONGEST_FINITE
     found[offsets.searchsorted(np.concatenate(places) + offsets[0], "right") - 1] = True
     return found.nonzero()[0]

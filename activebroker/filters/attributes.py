@@ -21,8 +21,11 @@ _warned: MutableMapping[type, set[str]] = WeakKeyDictionary()  # attributes, by 
 
 def state_of(instance: Any) -> dict[str, Any]:
     """Its attributes, without those of its runner."""
-    others = instance.__not_state__
-    return {name: value for name, value in vars(instance).items() if name not in others}
+    others, own, state = instance.__not_state__, instance.__dict__, {}
+    for name in own:  # a checkpoint does this for each key, and a comprehension is slower
+        if name not in others:
+            state[name] = own[name]
+    return state
 
 
 def note_start(instance: Any) -> None:

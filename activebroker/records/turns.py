@@ -2,6 +2,7 @@
 
 Such work is many short calls of Arrow and numpy between lines of Python. Each call releases the
 GIL, so two threads would exchange it thousands of times a second, and neither would be quicker.
+The statements of a transaction in SQLite are such calls, too.
 """
 
 from __future__ import annotations

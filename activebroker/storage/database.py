@@ -17,6 +17,7 @@ from activebroker.core.errors import Cause, DataDamaged, DataUnavailable
 from activebroker.events.wire import PROJECTION_KEY
 from activebroker.protocol.copies import ROSTER, Head, Key, Record, Roster, Stamp
 from activebroker.protocol.letters import SEGMENT
+from activebroker.records.turns import turn
 
 FORMAT = 1  # of a new database
 PROJECTED = 2  # once it has had projected events, which readers of format 1 would take for damaged
@@ -101,7 +102,7 @@ class Database:
     def write(self, head: Head, records: Iterable[Record] = ()) -> None:
         """Change the head and records together, durably. The roster follows from its record."""
         execute, digest = self.connection.execute, self._summary.digest
-        with self.errors(), self._transaction():
+        with self.errors(), self._transaction(), turn():  # the commit waits for the disk outside it
             for each in records:
                 for (old,) in execute(f"SELECT checksum FROM records {WHERE}", each.key):
                     digest ^= old

@@ -11,6 +11,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -20,7 +21,7 @@ from activebroker.core.errors import FilterNotPicklable
 from activebroker.filters.attributes import note_start, state_of
 from activebroker.filters.key_selector import Keys
 from activebroker.filters.keyed import KeyedFilter
-from activebroker.filters.runners.dormant_key import Each, State
+from activebroker.filters.runners.dormant_key import Asleep, Each, State
 from activebroker.filters.state.blocks import WRITING, set_to
 from activebroker.filters.state.format import dumps, loads
 
@@ -93,17 +94,18 @@ class Saves:
     @set_to(WRITING, None)  # a part is reused, so it must not refer to a StateDict's journal
     def _part(self, gone: Iterable[Hashable], changed: list[Each]) -> bytes:
         gone = self._keys.plain(gone)
-        keys = self._keys.plain(each.key for each in changed)
-        states = map(self._state, changed)
+        keys = self._keys.plain(map(attrgetter("key"), changed))
+        are_plain = self._by_itself and Asleep not in set(map(type, changed))
+        states: Iterable[State] = map(state_of if are_plain else self._state, changed)
         try:
             with _uncollected():
-                return dumps((gone, list(map(_row, keys, changed, states))))
+                return dumps((gone, _rows(keys, changed, states)))
         except FilterNotPicklable:
             raise
         except Exception:  # noqa: BLE001 - pickling can raise anything
             states = map(self._picklable, changed)
         try:
-            return dumps((gone, list(map(_row, keys, changed, states))))
+            return dumps((gone, _rows(keys, changed, states)))
         except FilterNotPicklable:
             raise
         except Exception as error:
@@ -143,5 +145,8 @@ def _uncollected() -> Iterator[None]:
             gc.enable()
 
 
-def _row(key: Any, each: Each, state: State) -> Row:
-    return key, each._keyed_number, each._keyed_last, each._keyed_timers, state
+def _rows(keys: list[Any], changed: list[Each], states: Iterable[State]) -> list[Row]:
+    return [
+        (key, each._keyed_number, each._keyed_last, each._keyed_timers, state)
+        for key, each, state in zip(keys, changed, states, strict=True)
+    ]

@@ -28,6 +28,7 @@ READS = "item", "get", "getattr", "keys", "contains"  # the functions that read 
 _OF_DICTS: dict[str, Callable[..., Any]] = {"item": getitem, "get": dict.get}
 _SCALARS = frozenset((str, int, float, bool))
 MOST_KEPT = 1 << 18  # rows of a table whose columns a reader keeps
+AHEAD = 4  # rows of a table for each key that was looked up, below which it keeps them all
 RECENT = 4  # keys that it keeps for each row of a batch, since each batch hashes them again
 
 
@@ -127,7 +128,7 @@ def as_dict(row: Any) -> Any:
 class Joiner:
     """Looks keys up in one table, for one filter.
 
-    Once it has looked up as many keys as the table has rows, it keeps all rows as its `Distinct`.
+    Once it has looked up many keys for the table's size, it keeps all rows as its `Distinct`.
     What the filter reads of them is then computed once, and not for each batch. While the table
     does not change, it also keeps the rows of recent keys, so that Arrow can look those up.
     """
@@ -161,7 +162,7 @@ class Joiner:
         rows, codes = self._find(keys)
         if is_new := rows.max(initial=-1) + 1 >= len(self._kept.items):
             self._keys += len(codes)
-            if (count := contents.index.starts[-1]) <= min(self._keys, MOST_KEPT):
+            if (count := contents.index.starts[-1]) <= min(AHEAD * self._keys, MOST_KEPT):
                 self._keys = 0
                 with suppress(Exception):  # a row that cannot be decoded fails only its lookups
                     self._kept, is_new = Distinct(contents.shared([*range(-1, count)])), False

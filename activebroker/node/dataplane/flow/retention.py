@@ -109,14 +109,15 @@ class Retention(FlowControl):
         """Ask the subscribers that owe an acknowledgement to send it soon. A log always does."""
         for each in self.subscribers.values():
             if (flow := each.flow) and flow.unasked and not each.stores and each.unacknowledged:
-                flow.unasked = False
+                flow.unasked, flow.unasked_bytes = False, 0
                 self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
 
     def _ask_in_time(self, subscriber: Subscriber, flow: OutFlow, nbytes: int) -> None:
         """Ask for an acknowledgement before the retention is full. Checkpoints are due by the bytes
         that their stage gets, and a projection, a filter or a window may leave few of them."""
         flow.unasked_bytes += nbytes
-        if min(flow.unasked_bytes, subscriber.retained_bytes) >= MAX_RETAINED_BYTES // 2:
+        quarters = 3 if flow.spec.source == flow.spec.target else 2  # a link needs more time
+        if min(flow.unasked_bytes, subscriber.retained_bytes) >= quarters * MAX_RETAINED_BYTES // 4:
             flow.unasked_bytes = 0
             self._queue(flow, AcknowledgementWanted(flow.spec.id, flow.spec.inlet))
 

@@ -53,6 +53,9 @@ CHECKPOINT_BYTES = FLOW_CREDIT_BYTES // 4  # of input since the last checkpoint
 # Of an aligned filter, whose snapshot has the events that wait, and of a sink, which commits. The
 # rest of what a source retains is still more than a flow's credit.
 COSTLY_BYTES = 3 * CHECKPOINT_BYTES
+# Of a step on columns, and where a snapshot is `SLOW`: a checkpoint for each MiB would take a sixth
+# of their time. A single source asks for one before this many bytes.
+RARE_BYTES, SLOW = 7 * CHECKPOINT_BYTES, 0.02  # bytes; seconds
 CHECKPOINT_TICKS = 10  # ticks of the node without a checkpoint, if there was any input
 CHEAP = 0.05  # seconds; a snapshot that takes n times as long is taken n times as rarely
 RAREST, OFTENEST = 4.0, 0.2  # times the bounds above
@@ -105,6 +108,8 @@ class Checkpointer(Activity):
         aligns = spec.envelope is not None and spec.envelope.alignment is not None
         is_costly = aligns or isinstance(spec.role, SinkRole)
         self._least = COSTLY_BYTES if is_costly else CHECKPOINT_BYTES
+        self._on_columns = spec.envelope is not None and spec.envelope.on_columns
+        self._is_slow = False
         self._took = 0.0  # seconds, of the last snapshot
         self._rest = 0  # ticks between two commits
         self._urged = self._outdated = False
@@ -310,6 +315,8 @@ class Checkpointer(Activity):
             return True
         if self._ticks >= self._rarity * CHECKPOINT_TICKS:
             return True
+        if (self._on_columns or self._is_slow) and not self._leads and self._rarity >= 1:
+            return self._uncovered >= RARE_BYTES
         return self._uncovered >= max(self._least, self._rarity * CHECKPOINT_BYTES)
 
     @blocks(Task.CHANGE)
@@ -372,6 +379,7 @@ class Checkpointer(Activity):
         taken more often: that costs no more, and makes shorter pauses."""
         # One slow snapshot says little: it may have waited for the GIL, or for an import.
         cost, self._took = min(seconds, self._took), seconds
+        self._is_slow = cost > SLOW
         self._rest = math.ceil(cost * REST_TICKS) if cost > NEGLIGIBLE else 0
         self._rarity = OFTENEST if divisible else min(max(1.0, cost / CHEAP), RAREST)
 
