@@ -320,6 +320,14 @@ class UpgradeFailed(ReconfigurationFailed):
     """
 
 
+class ApplyFailed(ActiveBrokerError):
+    """A revision of a pipeline was not applied; `channel` may name the step that is the cause.
+
+    With the cause `PARTLY_DONE` the revision is in force, but a new step, source or sink has
+    failed. With any other cause the pipeline is unchanged.
+    """
+
+
 class ReplayFailed(ActiveBrokerError):
     """Not all dead letters were given to their filter. The others are still kept."""
 

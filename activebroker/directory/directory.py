@@ -57,6 +57,7 @@ from activebroker.directory.logs.numbered_batches import begin_batch, end_batch
 from activebroker.directory.logs.replays import remind, start_replay
 from activebroker.directory.model.channels import Root
 from activebroker.directory.model.graph import origins
+from activebroker.directory.pipelines.applier import Applier
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.evacuation import Evacuation
 from activebroker.directory.placement.leases import Leases
@@ -104,6 +105,7 @@ from activebroker.protocol.messages import (
 )
 from activebroker.protocol.pools import AwaitPool, SyncPools
 from activebroker.protocol.requests import (
+    ApplyPipeline,
     Attach,
     AwaitResumed,
     BeginBatch,
@@ -126,6 +128,7 @@ from activebroker.protocol.requests import (
     OpenChannel,
     OpenSupplier,
     Question,
+    ReadPipeline,
     ReadShared,
     Reconfigure,
     Relieve,
@@ -216,6 +219,10 @@ class Directory:
             self._scheduler,
             self._resumption,
             self._upgrades,
+        )
+        self._pipelines = Applier(
+            *(context, wiring, queue, teardown, self._checkpoints, placement, self._moves),
+            *(self._derivations, self._upgrades, self._sources, self._obstacles.of),
         )
         self._watermarks = Watermarks(context, wiring, self._sources, self._resumption)
         self._gatherer = Gatherer(context)
@@ -353,6 +360,8 @@ class Directory:
         about: Names = partial(names_in, self.graph, body)
         if isinstance(body, Leave):
             about = partial(self._membership.losses.roots_with, body.name)
+        elif isinstance(body, ReadPipeline | ApplyPipeline):
+            about = partial(self._pipelines.names, body)
         submit = partial(self._queue.submit, change, done, *how, about, not isinstance(body, Leave))
         if isinstance(body, Move):
             self._moves.before_its_turn(body, submit, done)
@@ -414,6 +423,10 @@ class Directory:
                 return dead_letters.replay(self.context, self._wiring, body)
             case DiscardLetters():
                 return dead_letters.discard(self.context, body)
+            case ReadPipeline():
+                return self._pipelines.read(body)
+            case ApplyPipeline():
+                return self._pipelines.apply(body)
             case Reconfigure():
                 return reconfigure(
                     self.context, self._wiring, self._placement, body, self._upgrades
@@ -506,6 +519,7 @@ class Directory:
             self._resumption.begin()
             self._expected_sinks.restore()
             self._sources.restore()
+            self._pipelines.restore()
             self._invitations.restore()
             self._queue.go_on()
             return True
@@ -522,6 +536,8 @@ class Directory:
         return self._obstacle(CloseChannel(root.name))
 
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
+        if isinstance(body, ReadPipeline | ApplyPipeline):
+            return partial(self._pipelines.obstacle, body)
         return partial(self._obstacles.of, body)
 
     def told(self, source: str, body: ToDirectory) -> None:

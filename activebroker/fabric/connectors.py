@@ -9,9 +9,10 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from os import PathLike
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from activebroker.core.errors import (
     Closed,
@@ -42,6 +43,7 @@ from activebroker.io.paced_sink import PacedSink
 from activebroker.io.schemes import SINKS, SOURCES, sink_at, source_at, url_of
 from activebroker.io.url import VARIABLE, identity
 from activebroker.protocol.gaps import ReadGaps
+from activebroker.protocol.pipelines import Step
 from activebroker.protocol.requests import CloseChannel, Derive
 from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
 from activebroker.protocol.specs import ConnectorSpec
@@ -279,7 +281,7 @@ def add_source(
     for flag, value in (("paused", paused), ("keep", keep)):
         if not isinstance(value, bool):
             raise InvalidOption(f"{flag} is True or False, got {value!r}.")
-    source, url = _connector(given, options, at, Source, source_at)
+    source, url = connector_of(given, options, at, "source")
     spec = _spec(membership, f"{channel}.from", name, source, url, at, type)
     adding = AddSource(channel, spec, describe(type), membership.node, at, paused, keep)
     added = _added(membership, spec, source, at, lambda: membership.request(adding))
@@ -303,10 +305,9 @@ def add_sink(
     options: Mapping[str, Any],
 ) -> SinkHandle:
     """See `Channel.add_sink`."""
-    sink, url = _connector(given, options, at, Sink, sink_at)
+    sink, url = connector_of(given, options, at, "sink")
     spec = _spec(membership, f"{channel}.to", name, sink, url, at, None)
-    paced = isinstance(sink, PacedSink) or (url is not None and url.scheme == VARIABLE)
-    envelope = pack_sink(type, key=membership.signing_key, paced=paced)
+    envelope = pack_sink(type, key=membership.signing_key, paced=is_paced(sink))
     is_embedded = membership.address is None
     lease = None if at is not None or is_embedded else CHANNEL_RETURN_TIMEOUT  # time to join again
     place = at or CONSUMER
@@ -322,14 +323,44 @@ def add_sink(
     return handle
 
 
-def _connector(
-    given: Given,
-    options: Mapping[str, Any],
-    at: str | None,
-    kind: Any,
-    make: Callable[[Url], Connector],
+def is_paced(sink: Connector) -> bool:
+    """Whether a sink may limit its rate; of a variable, only the broker knows."""
+    return isinstance(sink, PacedSink) or sink.url.scheme == VARIABLE
+
+
+def provide(membership: Membership, spec: ConnectorSpec, connector: Connector) -> None:
+    """Have the instance of a pipeline's connector ready, if it is to run in this process."""
+    if not (spec.settings or spec.code):
+        factory.OWN.setdefault(_key(membership, spec.name), connector)
+
+
+def adopt(membership: Membership, step: Step, waits: bool) -> str:
+    """Let a pipeline's connector end with an embedded fabric. If this `waits` for its first
+    attempt, it returns why that has failed."""
+    name, channel, is_embedded = step.name, step.parents[0], membership.address is None
+    handle: SourceHandle | SinkHandle
+    if step.kind == "sink":
+        handle = SinkHandle(membership, name, channel)
+        if is_embedded:
+            release = _SinkRelease(handle, completes=not membership.is_durable)
+            membership.objects.remember_connector(name, release)
+    else:
+        handle = SourceHandle(membership, name, channel)
+        if step.connector and is_embedded and handle._status().at == membership.node:
+            # It runs only while a process holds it, and that may be a later one than its first.
+            adding = AddSource(channel, step.connector, step.type, membership.node)
+            membership.request(replace(adding, paused=step.paused, keep=step.keep))
+            membership.objects.remember_connector(name, _SourceRelease(handle))
+    failed = handle._started() if waits else None
+    return "" if failed is None else failed.error
+
+
+def connector_of(
+    given: Given, options: Mapping[str, Any], at: str | None, role: Literal["source", "sink"]
 ) -> tuple[Connector, Url | None]:
     """The connector, and the URL of which it is made."""
+    kind: Any = Sink if role == "sink" else Source
+    make: Callable[[Url], Connector] = sink_at if role == "sink" else source_at
     if at in FIXED_PLACES:
         raise UnknownPlace(f"at is a broker's name, or None for this process; got {at!r}.")
     if isinstance(given, str | PathLike):

@@ -7,7 +7,7 @@ import logging
 import math
 import time
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from os import PathLike
 from typing import TYPE_CHECKING, Any, get_args, overload
@@ -53,6 +53,7 @@ from activebroker.workers import policy as grants
 from derivation.balance import Balance, Policy
 
 if TYPE_CHECKING:
+    from activebroker.fabric.pipelines.changes import Changes
     from activebroker.observe import Router
 
 log = logging.getLogger(__name__)
@@ -233,6 +234,61 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         return derive_from(
             self._membership, parents, filter, at, name, seconds, since, groups, ordered, fields
         )
+
+    def apply(
+        self,
+        pipeline: Callable[[Fabric], object],
+        *,
+        name: str | None = None,
+        dry_run: bool = False,
+        prune: bool = False,
+        timeout: float = 30.0,
+    ) -> Changes:
+        """Make the fabric equal to a pipeline while events flow, and return what has changed.
+
+        `pipeline` is a function that takes a fabric, and declares channels, filters, tables, logs,
+        sources and sinks with its usual methods. All of them are kept. `name` is the function's by
+        default. Steps are matched with those of the last revision by their names, and keep their
+        states. Each event passes the old versions of the changed steps, or the new ones. See
+        docs/guide/pipelines.md.
+
+        With `dry_run` nothing is changed. A revision that drops a state, a log or a source's
+        positions needs `prune`. `timeout` is for each phase, in which earlier events have to pass
+        the steps.
+
+        Raises what the function raises, NameTaken, and ApplyFailed.
+        """
+        from activebroker.fabric.pipelines import application
+
+        return application.apply(self, pipeline, name, dry_run, prune, timeout)
+
+    def rollback(
+        self,
+        name: str,
+        *,
+        to: int | None = None,
+        dry_run: bool = False,
+        prune: bool = False,
+        timeout: float = 30.0,
+    ) -> Changes:
+        """Apply an earlier revision of a pipeline again, by default the one before the last.
+
+        The steps get that code, and keep their present states. The result is a new revision. The
+        other arguments and the errors are those of `apply`.
+        """
+        from activebroker.fabric.pipelines import application
+
+        return application.rollback(self._membership, name, to, dry_run, prune, timeout)
+
+    def pipelines(self) -> list[dict[str, Any]]:
+        """Return the last ten revisions of each pipeline as plain data, oldest first.
+
+        Each has its `pipeline`, a `number`, a `time` in seconds since 1970, and a `summary`. Unless
+        it is `finished`, it may have an `error`.
+        """
+        from activebroker.fabric.pipelines import application
+
+        return application.revisions(self._membership)
 
     def connector(self, name: str) -> SourceHandle | SinkHandle:
         """Return the source or sink with this name, from any process.

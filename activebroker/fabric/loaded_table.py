@@ -35,6 +35,7 @@ from activebroker.filters.shipping.system_envelopes import pack_keeper
 from activebroker.filters.tables.checks import check_definition
 from activebroker.filters.tables.difference import difference
 from activebroker.filters.tables.store import Pin
+from activebroker.filters.tables.table import tables_in
 from activebroker.io import Url, files
 from activebroker.io.schemes import SOURCES, url_of
 from activebroker.io.url import FILE
@@ -86,10 +87,11 @@ class TableLoader:
         """
         table = load_table(source, key, **options)
         table._join(self._membership)
+        table._settle()
         return table
 
 
-class _SourcedTable(TableHandle[T_co]):
+class SourcedTable(TableHandle[T_co]):
     """It has a channel of its own. It takes its options out of `options`."""
 
     def __init__(self, key: Key, options: dict[str, Any]) -> None:
@@ -100,6 +102,7 @@ class _SourcedTable(TableHandle[T_co]):
         name, deleted = options.pop("name", None), options.pop("deleted", None)
         super().__init__(name or "", spec_of(key, **given), self._declared or JSON, deleted)
         check_definition(self.type, self.spec, deleted)
+        self._is_named, self._is_filled = bool(name), False
 
     def _name_after(self, path: str, origin: str) -> None:
         stem = re.sub(r"[^\w.-]", "_", Path(path).name, flags=re.ASCII) or "rows"
@@ -115,14 +118,36 @@ class _SourcedTable(TableHandle[T_co]):
         self._channel = Channel._of(membership, membership.open_channel(opening))
         self._channel.type = self.type
         self._derive(membership, self._channel.name, self._at, self._keep)
+        self._is_filled = False
+        if self._is_new:
+            self._settle()
+
+    def _settle(self) -> bool:
+        if self._is_filled:
+            return False
         try:
-            self._fill()
+            self._is_filled = True
+            return self._fill()
         except BaseException:
             self._joined = None
             raise
 
-    def _fill(self) -> None:
+    def _fill(self) -> bool:
+        """Returns whether that has changed rows."""
         raise NotImplementedError
+
+    def _enter_pipeline(self) -> None:
+        """A step of a pipeline that is being recorded reads it."""
+
+    def _join_pipeline(self, membership: Membership, broker: str | None) -> None:
+        """The table has a lease until a revision has it, and its source runs at a broker."""
+        self._joined, self._at, self._keep = None, self._at or broker, False
+        self._join(membership)
+
+    def _take_back(self) -> None:
+        """Delete the table, if `_join` has just created it."""
+        if self._joined is not None and self._is_new:
+            self.close()
 
     def close(self) -> None:
         if (original := self._original)._joined is not None:
@@ -130,7 +155,7 @@ class _SourcedTable(TableHandle[T_co]):
             original._joined = None
 
 
-class _StreamedTable(_SourcedTable[T_co]):
+class _StreamedTable(SourcedTable[T_co]):
     """A source publishes its changes."""
 
     def __init__(self, url: Any, key: Key, options: dict[str, Any]) -> None:
@@ -139,15 +164,16 @@ class _StreamedTable(_SourcedTable[T_co]):
         self._url, self._options = url, options
         self._name_after(parsed.path, str(parsed))
 
-    def _fill(self) -> None:
+    def _fill(self) -> bool:
         name = fitted(f"{self.name}.source")
         if self._is_new:  # the source of a table that has expired would skip what it has read
             with suppress(UnknownConnector):
                 find(self._membership, name).close()
         self._channel.add_source(self._url, at=self._at, name=name, **self._options)
+        return False
 
 
-class _WholeTable(_SourcedTable[T_co]):
+class _WholeTable(SourcedTable[T_co]):
     """This process has all its rows."""
 
     def __init__(self, source: Any, key: Key, options: dict[str, Any]) -> None:
@@ -174,8 +200,11 @@ class _WholeTable(_SourcedTable[T_co]):
             source, self._declared, self.spec.key, others, self.spec.max_bytes
         )
         self.spec = structs.replace(self.spec, text=text)
-        data = (dump(batch)[0] for batch in batches)
-        self._name_after(path, origin or hashlib.sha256(b"".join(data)).hexdigest())
+        digest = hashlib.sha256()
+        for batch in batches:
+            digest.update(dump(batch)[0])
+        self._contents = path, digest.hexdigest()
+        self._name_after(path, origin or digest.hexdigest())
         self._rows = self._kept(batches)
 
     def _kept(self, batches: list[Batch]) -> Pin:
@@ -190,12 +219,25 @@ class _WholeTable(_SourcedTable[T_co]):
     def _pin(self) -> Pin:
         return self._original._rows
 
-    def _fill(self) -> None:
-        self._publish(self._rows)
+    def _enter_pipeline(self) -> None:
+        """Other rows make another table, so that they take effect together with new code, and are
+        rolled back with it; and the folder of the file does not count."""
+        if self._followed is not None:
+            raise InvalidArgument(
+                f"Table {self.name!r} has follow=True, but only this process could follow its "
+                "file. Leave that out, and apply the pipeline again when the file changes."
+            )
+        if not self._is_named and self._joined is None:
+            self.name = ""
+            self._name_after(*self._contents)
+
+    def _fill(self) -> bool:
+        has_changed = self._publish(self._rows)
         if self._followed is not None:
             self._membership.objects.remember(_Follower(self))
+        return has_changed
 
-    def _publish(self, rows: Pin) -> None:
+    def _publish(self, rows: Pin) -> bool:
         types = TypeRegistry()
         types.register(self.type)
         present = super()._pin().generation.segments[:]
@@ -204,6 +246,7 @@ class _WholeTable(_SourcedTable[T_co]):
                 for batch in batches:
                     supplier.publish_batch(types.conform(batch, self.type))
             super().sync()
+        return bool(batches)
 
     def sync(self, timeout: float = REQUEST_TIMEOUT) -> None:
         self._original._refresh()
@@ -232,6 +275,12 @@ class _WholeTable(_SourcedTable[T_co]):
                         self._publish(rows)
                     self._rows, self._stamp = rows, stamp
                     return
+
+
+def followed_tables(filter: object) -> list[str]:
+    """The names of a filter's tables whose files this process follows."""
+    tables = tables_in(filter)
+    return [e.name for e in tables if isinstance(e, _WholeTable) and e._followed is not None]
 
 
 class _Follower(Closeable):

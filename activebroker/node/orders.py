@@ -480,6 +480,7 @@ class Orders:
         how = order.after, order.passed, order.prepares
         change = stage.changer.request(order.change, envelope, *how)
         change.forgone, change.branches = frozenset(order.forgone), order.branches
+        change.pauses = order.pauses
         self._plane.touch(order.stage)
 
     def _feed(self, order: FeedLetters, done: Done) -> None:

@@ -31,6 +31,7 @@ from activebroker.protocol.gaps import ReportLosses
 from activebroker.protocol.groups import OpenGroup
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.requests import (
+    ApplyPipeline,
     Attach,
     CloseChannel,
     Derive,
@@ -176,6 +177,9 @@ class Program(Generic[S, P]):
             case Reconfigure(half, envelope) if self._wholes.get(half) in self._derived:
                 whole = self._wholes[half]
                 self._derived[whole] = replace(self._derived[whole], partial=envelope)
+            case ApplyPipeline(revision):  # its steps are restored from the data directories
+                for step in revision.steps:
+                    self._derived.pop(step.name, None)
             case AddSource(at=None):
                 self._sources[body.spec.name] = replace(body, again=True)
             case ChangeSource(_, name) if body.removed or body.place == "":

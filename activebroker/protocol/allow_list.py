@@ -208,6 +208,8 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
         requests.AwaitResumed,
         # They need the fabric's key.
         requests.Dismiss,
+        requests.ReadPipeline,
+        requests.ApplyPipeline,
         pools.AwaitPool,
         pools.SyncPools,
         totals.GatherTotals,

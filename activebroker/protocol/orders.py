@@ -288,6 +288,9 @@ class ChangeStage(Request, frozen=True):
     forgone: tuple[str, ...] = ()  # streams whose output the filter need not repeat first
     # Of an aligned join, by parent: the branch's envelope now, and after the change.
     branches: dict[str, tuple[Envelope, Envelope]] = {}
+    # Do not change: answer True when a checkpoint at that point is stored, and take no input until
+    # `KeepStage`. The directory restarts the filter from that checkpoint.
+    pauses: bool = False
 
     answer = bool | str
 

@@ -18,6 +18,7 @@ from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.history import ReportAnswer
 from activebroker.protocol.letters import DiscardLetters, ReadLetters, ReplayLetters
 from activebroker.protocol.members import AccessRequest
+from activebroker.protocol.pipelines import PipelineInfo, Revision
 from activebroker.protocol.pools import AwaitPool, PoolSpec, SyncPools
 from activebroker.protocol.sources import (
     AddSource,
@@ -268,6 +269,31 @@ class Reconfigure(Request, frozen=True):
     delta: Delta | None = None  # if `envelope` is only an outline
 
 
+class ReadPipeline(Request, frozen=True):
+    """Answer with a pipeline, once no apply of it is under way; without a name, with the history of
+    all pipelines."""
+
+    pipeline: str
+    steps: tuple[str, ...] = ()  # further names to look up
+    revision: int = 0
+
+    answer = PipelineInfo
+
+
+class ApplyPipeline(Request, frozen=True):
+    """Make the fabric equal to the next revision of a pipeline. Steps of the last one that it lacks
+    are removed, and steps that the fabric lacks are added."""
+
+    revision: Revision
+    node: str
+    patience: float
+    upgrades: tuple[Reconfigure, ...] = ()  # parents first
+    # The new steps above steps that stay, each as a filter that forwards all and as its successor.
+    spliced: dict[str, tuple[Envelope, Envelope]] = {}
+    replaced: tuple[str, ...] = ()  # steps that are removed, and then added
+    moved: tuple[str, ...] = ()  # steps that go to the place which the revision names
+
+
 class Offload(Request, frozen=True):
     """Let a broker serve a supplier's consumers."""
 
@@ -411,6 +437,8 @@ ChangeRequest = (
     | ReplayLetters
     | DiscardLetters
     | Reconfigure
+    | ReadPipeline
+    | ApplyPipeline
     | AddSource
     | ChangeSource
 )

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, MutableMapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from activebroker.core.decoding import decode
+from activebroker.core.decoding import UNDECODABLE, decode
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.node.inputs import DataStored, Input
 from activebroker.node.records_copy import carry_out
 from activebroker.protocol.copies import CODE, CopyFailed, Head, Record, Stored, ToCopy
+from activebroker.protocol.pipelines import FORMAT, REVISION, Revision
 from activebroker.storage import DataDirectory
 
 
@@ -44,6 +47,11 @@ def load(data: DataDirectory, head: Head, blocks: MutableMapping[str, bytes], ke
     is, and the key may be another than it was."""
 
     def renewed(record: Record) -> Record:
+        if record.key[1] == REVISION and record.value is not None:
+            with suppress(*UNDECODABLE):  # the directory reports a newer format
+                if (revision := decode(record.value, type=Revision)).format <= FORMAT:
+                    revision = revision.with_envelopes(partial(signed, key=key))
+                    return replace(record, value=encode(revision))
         if record.key[1] != CODE or record.value is None:
             return record
         envelope = decode(record.value, type=Envelope)

@@ -90,6 +90,7 @@ class Feature(StrEnum):
     ACTORS = auto()  # of a pool
     PLANNED_STOP = auto()  # its filters move before a broker leaves
     AUTO_OFFLOAD = auto()
+    PIPELINE = auto()  # the chain is applied, with several changes at once
 
 
 F = Feature
@@ -141,6 +142,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.ACTORS: 0.12,
     F.PLANNED_STOP: 0.15,
     F.AUTO_OFFLOAD: 0.1,
+    F.PIPELINE: 0.2,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),

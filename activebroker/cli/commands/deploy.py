@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import shlex
 import sys
 from collections import Counter
@@ -30,11 +31,13 @@ from activebroker.core.limits import MAX_PUSHED_PREDICATES
 from activebroker.core.names import fitted
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.fabric import Channel, Fabric
+from activebroker.fabric.loaded_table import followed_tables
 from activebroker.fabric.requests.since import HELP, since_of
 from activebroker.filters import FilterSpec
 from activebroker.filters.rules.loader import Rules
 from activebroker.observe.catalogue import Topology
 
+log = logging.getLogger(__name__)
 Target = Annotated[
     str,
     typer.Argument(
@@ -105,6 +108,7 @@ def deploy(
     with redirect_stdout(sys.stderr):  # what the file prints is no part of the answer
         filter: Any = load_target(target, roots, pipelines, log_type_field)
         cls = None if event_type is None else load_type(event_type).cls
+    _warn_of_followed_tables(filter)
     own = Path(target).resolve().name if isinstance(filter, Rules) else FilterSpec.of(filter).name
     name = fitted(f"{'+'.join(parents)}.{own}") if name is None else name
     with visit("deploy", address, key) as fabric:
@@ -186,12 +190,22 @@ def upgrade(
         )
     if migrate is not None and not callable(function):
         raise InvalidOption(f"--migrate names a function, as FILE.py:FUNCTION; not {migrate}.")
+    _warn_of_followed_tables(filter)
     with visit("upgrade", address, key) as fabric:
         opened = fabric.channel(channel)
         changed = opened.upgrade(filter, migrate=function, timeout=timeout, fields=_names(fields))
         outcome = _outcome(fabric, opened, filter) | {"changed": changed}
     verb = "is upgraded" if changed else "has this filter already"
     report_outcome(_sentence(outcome, verb, filter), outcome, as_json)
+
+
+def _warn_of_followed_tables(filter: object) -> None:
+    for name in followed_tables(filter):
+        log.warning(
+            "table %r has follow=True, which ends with this command: it keeps the rows that its "
+            "file has now. Run the command again when the file has changed.",
+            name,
+        )
 
 
 def _names(fields: str | None) -> list[str] | str | None:

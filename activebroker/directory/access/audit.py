@@ -18,7 +18,14 @@ from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.persistence.format import AUDIT
 from activebroker.protocol.devices import ForgetDevice
 from activebroker.protocol.members import AuditEntry
-from activebroker.protocol.requests import CloseChannel, Derive, Join, Move, Reconfigure
+from activebroker.protocol.requests import (
+    ApplyPipeline,
+    CloseChannel,
+    Derive,
+    Join,
+    Move,
+    Reconfigure,
+)
 
 log = logging.getLogger(__name__)
 REFUSED = "refused"
@@ -69,6 +76,8 @@ class Audit:
             case Reconfigure(channel, envelope):
                 action, subject = "upgraded" if body.upgrades else "reconfigured", channel
                 detail = f"{envelope.name} ({envelope.code_hash[:12]})"
+            case ApplyPipeline(revision):
+                action, subject, detail = "applied", revision.pipeline, revision.summary
             case Move(channel, to):
                 action, subject, detail = "moved", channel, f"to {', '.join((to, *body.others))}"
             case ForgetDevice(channel, supplier):

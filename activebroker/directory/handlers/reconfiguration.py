@@ -11,7 +11,7 @@ any of them takes it.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial, reduce
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -25,7 +25,6 @@ from activebroker.core.errors import (
 from activebroker.directory.engine import device_filters, failure_reports
 from activebroker.directory.engine.changes import Attempt, Change
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers import offers
 from activebroker.directory.handlers.repetition import await_repetition
@@ -40,26 +39,39 @@ from activebroker.directory.handlers.upgrades import (
     refusal,
     will_count,
 )
-from activebroker.directory.model.channels import Derived, Made, Relay
+from activebroker.directory.handlers.widening import (
+    Orders,
+    orders_for,
+    relays_of,
+    wide_interest,
+    widen,
+)
+from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.derivation import Next
-from activebroker.directory.model.flow import Flow
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.names import channel_named
-from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.roles import JoinBranch, Log, Merger, Sequencer, Sink
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.recovery import stale_predicates, stopped_filters
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.delta import difference, digests_of, outline, patched
 from activebroker.filters.shipping.next_version import history, version_of
-from activebroker.matching import EVERYTHING, Interest, union
-from activebroker.protocol.orders import OTHER_BASE, ChangeStage, KeepStage, ReportSent
+from activebroker.matching import EVERYTHING
+from activebroker.protocol.orders import OTHER_BASE, KeepStage, ReportSent
 from activebroker.protocol.requests import DescribeFilter, Reconfigure
-from activebroker.protocol.specs import FilterInfo, Offsets, later
+from activebroker.protocol.specs import FilterInfo, Offsets
 
 CHANGING = "is still changing: what it has made before is not acknowledged"
 
-Orders = list[tuple[str, ChangeStage]]  # each for its node
+
+class Prepared(NamedTuple):
+    """A request that is checked, and whose filter's branches pass on what either version wants."""
+
+    channel: Derived
+    body: Reconfigure  # with the whole envelope
+    branches: list[Envelope]  # as they were
+    interests: stale_predicates.Applied
+    failure: Failure | None
 
 
 def describe_filter(
@@ -91,6 +103,28 @@ def reconfigure(
 
     Raises ReconfigurationFailed, UpgradeFailed, or an error about the request.
     """
+    prepared = yield from prepare(context, wiring, placement, body, upgrades)
+    channel, body, _, _, failure = prepared
+    if failure is None and isinstance(channel, Merger):
+        failure = yield from _change_parts(context, wiring, channel, body, upgrades)
+    elif failure is None and body.upgrades and upgrades and upgrades.is_dormant(channel):
+        is_last = all(map(_selects_as, channel.entry.branches, (e for _, e in body.branches)))
+        failure = yield from upgrades.revive(channel, body.envelope, body.patience, is_last)
+    elif failure is None:
+        failure = yield from _change(context, wiring, channel, body.envelope, body)
+    yield from conclude(context, wiring, prepared, has_changed=failure is None)
+    if failure is not None:
+        raise _error(body, failure)
+
+
+def prepare(
+    context: Context,
+    wiring: Wiring,
+    placement: SupplierPlacement,
+    body: Reconfigure,
+    upgrades: StoppedUpgrades | None,
+) -> Change[Prepared]:
+    """Take the steps before a filter changes; `conclude` has to follow. Raises as `reconfigure`."""
     channel = _with_filter(wiring.graph, body.channel)
     old, new = channel.envelope.lineage, body.envelope.lineage
     expected = history(channel.envelope) if body.upgrades else old.earlier
@@ -126,22 +160,22 @@ def reconfigure(
     before = [each.envelope for each in entry.branches]
     interests = stale_predicates.interests(heads)
     failure = yield from _change_branches(context, wiring, entry, body.between, body)
-    if failure is None and isinstance(channel, Merger):
-        failure = yield from _change_parts(context, wiring, channel, body, upgrades)
-    elif failure is None and body.upgrades and upgrades and upgrades.is_dormant(channel):
-        is_last = all(map(_selects_as, entry.branches, (each for _, each in body.branches)))
-        failure = yield from upgrades.revive(channel, body.envelope, body.patience, is_last)
-    elif failure is None:
-        failure = yield from _change(context, wiring, channel, body.envelope, body)
+    return Prepared(channel, body, before, interests, failure)
+
+
+def conclude(
+    context: Context, wiring: Wiring, prepared: Prepared, has_changed: bool
+) -> Change[None]:
+    """Take the steps after a filter has changed, or has failed to."""
+    channel, body, before, interests, _ = prepared
+    entry = channel.entry
     # While steps have both versions, branches stay wide: they only pass on more than they have to.
-    if channel.next is None and (failure is None or not _is_mixed(channel)):
-        after = [each for _, each in body.branches] if failure is None else before
+    if channel.next is None and (has_changed or not _is_mixed(channel)):
+        after = [each for _, each in body.branches] if has_changed else before
         yield from _change_branches(context, wiring, entry, after, body)
-    for head in heads:
+    for head in entry.branches or [entry]:
         offers.after_change(context, head)
     stale_predicates.changed(context, interests)
-    if failure is not None:
-        raise _error(body, failure)
 
 
 def _is_mixed(channel: Derived) -> bool:
@@ -209,11 +243,13 @@ def _change_parts(
     # A stopped group is first, since it holds the others back.
     order = [*sorted(merger.branches, key=lambda each: not each.stopped), first, merger]
     dormant = [e for e in order if upgrades and upgrades.is_dormant(e)]
-    relays = _relays(wiring.graph, first)
+    relays = relays_of(wiring.graph, first)
     if not dormant:
         until = context.now + body.patience
         if (
-            yield from _widen(pushdown, first, relays, _wide(wiring.graph, first, new), until)
+            yield from widen(
+                pushdown, first, relays, wide_interest(wiring.graph, first, new), until
+            )
         ) is None:
             return Failure(Cause.TIMEOUT, f"{STAYS}: its partitioner {LATE}")
     for each in order:
@@ -234,20 +270,6 @@ def _change_parts(
     return None
 
 
-def _relays(graph: Graph, channel: Derived) -> list[Relay]:
-    outlets = (outlet for outlet, flows in graph.feeds(channel) if flows)
-    return [relay for outlet in outlets if (relay := graph.relay_at(outlet)) is not None]
-
-
-def _wide(graph: Graph, channel: Derived, envelope: Envelope) -> Interest:
-    """What a filter wants now, or with another envelope."""
-    now = channel.interest_of(channel.envelope, EVERYTHING)
-    wanted = [now, *(each.interest for each in graph.feeding_inlets(channel))]
-    own = [Interest(e.json, assumes=e.assumes, fields=e.needs, any_of=e.any_of) for e in wanted]
-    either = union([*own, channel.interest_of(envelope, EVERYTHING)], certain=False)
-    return channel.within_right(either)
-
-
 def _change(
     context: Context, wiring: Wiring, channel: Derived, envelope: Envelope, body: Reconfigure
 ) -> Change[Failure | None]:
@@ -258,8 +280,8 @@ def _change(
     if channel.recovers:
         yield from stopped_filters.make_way(context, wiring, channel)
     feeds = [(outlet, flows) for outlet, flows in graph.feeds(channel) if flows]
-    relays = _relays(graph, channel)
-    wide = _wide(graph, channel, envelope)
+    relays = relays_of(graph, channel)
+    wide = wide_interest(graph, channel, envelope)
     change = graph.begin_change(channel, envelope)
     if channel.onward != EVERYTHING:
         channel.onward, channel.whole_after = EVERYTHING, None
@@ -270,7 +292,7 @@ def _change(
     )
     until = context.now + body.patience
     try:
-        widened = yield from _widen(pushdown, channel, relays, wide, until)
+        widened = yield from widen(pushdown, channel, relays, wide, until)
         if widened is not None:
             for each in counting:
                 yield from pushdown.widen(each)
@@ -278,8 +300,13 @@ def _change(
                 [(outlet.node, ReportSent(outlet.id, channel.name)) for outlet, _ in feeds]
             )
             if None not in sent:
-                orders = _orders(
-                    channel, change, feeds, [e for e in sent if e is not None], widened, body
+                orders = orders_for(
+                    channel,
+                    change,
+                    feeds,
+                    [e for e in sent if e is not None],
+                    widened,
+                    body.branches,
                 )
                 upgrades = body.upgrades and not isinstance(channel, JoinBranch)
                 step = _upgrade_stages if upgrades else _change_stages
@@ -295,60 +322,6 @@ def _change(
         for each in counting[1:]:
             yield from pushdown.update(each)
     return outcome
-
-
-def _widen(
-    pushdown: Pushdown, channel: Derived, relays: list[Relay], wide: Interest, until: float
-) -> Change[dict[int, Offsets] | None]:
-    """Let the filter be sent what it wants with either parameters, over all hops. Returns as
-    `Pushdown.want` does, once all that was published before has been sent to the filter."""
-    parent = channel.parent
-    widened = yield from pushdown.want(channel, wide)
-    if widened is None:
-        return None
-    if relays:
-        yield from pushdown.feed_relays(parent)
-        since = reduce(later, (each.since for relay in relays for each in relay.lineage))
-        widened = {id: later(at, since) for id, at in widened.items()}
-    above: list[Made] = [*relays, *channel.branches]
-    for each in above:
-        if not (yield from pushdown.flush(each, until, backlogs=True)):
-            return None
-    if isinstance(parent, Derived):
-        if parent.sequenced:
-            whole = yield from pushdown.widen(parent)
-            # A parent that is recovered may forward more of those events than it did, but not all.
-            if parent.recovers:
-                widened = {id: later(at, whole) for id, at in widened.items()}
-        if not (yield from pushdown.flush(parent, until, backlogs=True)):
-            return None
-    return widened if (yield from pushdown.await_backlogs(channel, until)) else None
-
-
-def _orders(
-    channel: Derived,
-    change: Next,
-    feeds: list[tuple[Outlet, list[Flow]]],
-    sent: list[Offsets],
-    widened: dict[int, Offsets],
-    body: Reconfigure,
-) -> Orders:
-    """What lets the stages change, each after what it was `sent`."""
-    after: dict[int, dict[int, Offsets]] = {id: {} for id in channel.stages}
-    passed: dict[int, Offsets] = {id: {} for id in channel.stages}
-    for (outlet, flows), upto in zip(feeds, sent, strict=True):
-        for flow in flows:
-            stage_id = flow.inlet.id
-            after[stage_id][outlet.id] = upto
-            passed[stage_id] = later(passed[stage_id], widened[outlet.id])
-    order = partial(ChangeStage, forgone=channel.recovery.forgone)
-    if (entry := channel.whole.entry).aligns and channel not in entry.branches:
-        pairs = zip(entry.branches, body.branches, strict=False)
-        order = partial(order, branches={name: (e.envelope, new) for e, (name, new) in pairs})
-    return [
-        (stage.node, order(id, change.id, change.envelope, after[id], passed[id]))
-        for id, stage in channel.stages.items()
-    ]
 
 
 def _change_stages(

@@ -94,7 +94,7 @@ class StoppedUpgrades:
             for each in will_count(graph, channel):
                 yield from pushdown.widen(each)
             for node in self._places(channel):
-                failure = yield from self._migrate(channel, change, node, patience)
+                failure = yield from self.migrate(channel, change, node, patience)
                 if failure is None or failure.cause not in (Cause.CANNOT_LOAD, Cause.PROCESS_LOST):
                     break
         finally:
@@ -175,7 +175,7 @@ class StoppedUpgrades:
         places = dict.fromkeys([*asked, *self._scheduler.candidates(channel)])
         return [each for each in places if each in self._context.members]
 
-    def _migrate(
+    def migrate(
         self, channel: Derived, change: Next, node: str, patience: float
     ) -> Change[Failure | None]:
         """Have a node make the state for the new code. Returns as `revive` does."""
@@ -199,7 +199,7 @@ class StoppedUpgrades:
             )
         change.apart = 0
         yield from self._wiring.tidy([(node, Undeploy(id, discard=True))])
-        return None if channel.envelope is change.envelope else failure
+        return failure if change.state is None else None
 
     def _resume(self, channel: Derived) -> Change[None]:
         """Prepare the recovery of a filter that has kept its place."""

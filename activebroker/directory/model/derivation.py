@@ -11,7 +11,7 @@ from activebroker.filters import Envelope
 from activebroker.protocol.history import Answer
 from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offset, Offsets, Replay
 from activebroker.protocol.tables import Stretch
-from derivation.protocol import Error
+from derivation.protocol import Error, State
 
 
 @dataclass(slots=True)
@@ -124,6 +124,8 @@ class Next:
     late: bool = False  # it is still under way after its request was answered
     apart: int = 0  # the stage that makes the new state of a filter that runs nowhere
     node: str = ""  # of that stage
+    is_joint: bool = False  # with other filters: that `state` waits until all have theirs
+    state: dict[str, State] | None = None
 
 
 class Staged:

@@ -31,7 +31,7 @@ def deploy(
     """Start and connect all steps from the consumers upwards, so that none misses an event.
     Returns the last one. If anything fails, all are taken down again."""
     graph = context.graph
-    steps = [_add(context, step) for step in plan][::-1]
+    steps = [add_step(context, step) for step in plan][::-1]
     whole = steps[0]
     for step in whole.inner:  # the status lists them after their channel
         graph.channels[step.name] = graph.channels.pop(step.name)
@@ -72,7 +72,8 @@ def _check_placed(step: Derived) -> None:
         )
 
 
-def _add(context: Context, step: Step) -> Derived:
+def add_step(context: Context, step: Step) -> Derived:
+    """Put a new step into the topology, without stages."""
     channel = install(context, step)
     if step.definition.right:  # one of this name that failed to start may have left dead letters
         context.records.drop(step.name)

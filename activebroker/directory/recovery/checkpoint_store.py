@@ -72,13 +72,20 @@ class CheckpointStore:
     def _migrated(self, channel: Derived, change: Next, body: CheckpointTaken) -> None:
         """The state of a filter that runs nowhere has been made for its new code."""
         if body.change == change.id and (member := self._context.members.get(change.node)):
-            before = channel.checkpoint or Checkpoint({}, {}, {})
-            channel.recovery.start = replace(before, state=body.checkpoint.state, incremental=False)
-            channel.take(change.envelope)
-            self._context.recorder.checkpoint(channel)
+            change.state = body.checkpoint.state
+            if not change.is_joint:
+                self.replace_state(channel, change)
             self._context.records.after_storing(
                 partial(self._tell, member, CheckpointStored(body.stage))
             )
+
+    def replace_state(self, channel: Derived, change: Next) -> None:
+        """Give a filter its new code, together with the state that was made for it."""
+        before = channel.checkpoint or Checkpoint({}, {}, {})
+        state = before.state if change.state is None else change.state
+        channel.recovery.start = replace(before, state=state, incremental=False)
+        channel.take(change.envelope)
+        self._context.recorder.checkpoint(channel)
 
     def forget(self, name: str) -> None:
         """Drop the checkpoints that wait: the filter or the relay has ended, or begins anew."""
@@ -90,6 +97,8 @@ class CheckpointStore:
         waiting = (each.checkpoint for stages in self.waiting.values() for each in stages.values())
         for checkpoint in filter(None, (*kept, *waiting)):
             yield from blocks_of(checkpoint.state)
+        for channel in self._graph.changing:
+            yield from blocks_of(channel.next.state or {}) if channel.next else ()
         for keeper in self._graph.keepers:
             if not keeper.closed or self._context.now < keeper.needed_until:
                 yield from keeper.blocks

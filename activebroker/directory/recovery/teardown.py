@@ -538,15 +538,19 @@ class Teardown:
                 yield from self._wiring.tidy([(inlet.node, order)])
                 yield from self._wiring.remove_inlet(relay.parent, inlet.id)
 
-    def abandon(self, top: Derived, reason: str, cause: str = "") -> Change[None]:
+    def abandon(
+        self, top: Derived, reason: str, cause: str = "", is_wanted: bool = False
+    ) -> Change[None]:
         """A channel's filter is gone for good: end the channel for its consumers, with all below
-        it."""
-        log.warning("channel %r ends: %s", top.name, reason)
+        it. If that `is_wanted`, its sources continue."""
+        log.log(
+            logging.INFO if is_wanted else logging.WARNING, "channel %r ends: %s", top.name, reason
+        )
         yield from self._wiring.tidy(lost_logs(self._graph, top, f"{top.name!r} has ended"))
         calls: Calls = []
         consumers: list[tuple[Derived, Inlet]] = []
         tops = [each for each in self._graph.ending_with(top) if isinstance(each, Derived)]
-        source_holds.stop_sources(self._context, tops)
+        source_holds.stop_sources(self._context, [] if is_wanted else tops)
         for channel in (*tops, *self._graph.below(*tops)):
             channel.ended, channel.cause = f" {reason}", cause
             stages = channel.stages.values()

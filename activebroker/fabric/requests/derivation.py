@@ -18,7 +18,7 @@ from activebroker.filters.shipping.join_branches import Branches, pack_join
 from activebroker.filters.shipping.lineage import Fields
 from activebroker.filters.shipping.projection import as_sent
 from activebroker.filters.shipping.unsaved_state import warn_of_unsaved_state
-from activebroker.filters.tables.table import join_tables
+from activebroker.filters.tables.table import joined_tables
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import Partitioning
 from activebroker.spark import SparkPlace
@@ -98,26 +98,26 @@ def request_channel(
         at = CONSUMER
     for each in filter(None, (half, packed)):
         membership.register(each.output)  # so that events come as instances of this class
-        if each.envelope.tables:
-            join_tables(each.filter, membership)
     warn_of_unsaved_state(packed.filter, packed.envelope)
     pool = pool_for(at, wanted.name or packed.envelope.name)
-    return membership.at_place(
-        at,
-        lambda place: membership.derive_channel(
-            Derive(
-                parent,
-                wanted.name,
-                packed.envelope,
-                place,
-                membership.node,
-                wanted.lease,
-                gated=wanted.gated,
-                branches=packed.branches,
-                since=since,
-                partitioning=wanted.partitioning,
-                partial=None if half is None else half.envelope,
-                pool=pool,
-            )
-        ),
-    )
+    readers = [each.filter for each in (half, packed) if each and each.envelope.tables]
+    with joined_tables(readers[-1] if len(readers) == 1 else readers, membership):
+        return membership.at_place(
+            at,
+            lambda place: membership.derive_channel(
+                Derive(
+                    parent,
+                    wanted.name,
+                    packed.envelope,
+                    place,
+                    membership.node,
+                    wanted.lease,
+                    gated=wanted.gated,
+                    branches=packed.branches,
+                    since=since,
+                    partitioning=wanted.partitioning,
+                    partial=None if half is None else half.envelope,
+                    pool=pool,
+                )
+            ),
+        )

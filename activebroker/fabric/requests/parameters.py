@@ -15,7 +15,7 @@ from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.filters.shipping.join_branches import pack_join
 from activebroker.filters.shipping.next_version import branch_steps, without_migration
 from activebroker.filters.shipping.projection import as_sent
-from activebroker.filters.tables.table import join_tables
+from activebroker.filters.tables.table import joined_tables
 from activebroker.protocol.requests import ReadShared, Reconfigure
 from predicate_extract import Extraction
 
@@ -55,14 +55,12 @@ def _attempt(
         extraction = analyse(spec, running.input)
         envelope, branches = pack(spec, running.input, extraction, key=key), ()
         extraction = as_sent(spec, running.input, extraction, "", envelope.tables)
-    if envelope.tables:
-        join_tables(values, membership)
     envelope = without_migration(envelope, key)  # the state is of this version already
     after, between = branch_steps(info.branches, branches, key)
     replaces = info.envelope.code_hash
-    membership.change_filter(
-        Reconfigure(channel, envelope, membership.node, timeout, False, after, between, replaces)
-    )
+    body = Reconfigure(channel, envelope, membership.node, timeout, False, after, between, replaces)
+    with joined_tables(values if envelope.tables else None, membership):
+        membership.change_filter(body)
     return extraction
 
 

@@ -14,6 +14,7 @@ from activebroker.core.names import is_partial
 from activebroker.events import EventType
 from activebroker.fabric.requests.input_versions import input_of, reads_more
 from activebroker.fabric.session.membership import Membership
+from activebroker.fabric.shutdown import Closeable
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.shipping.bare_functions import in_place_of, is_bare, like_running
 from activebroker.filters.shipping.filter_spec import FilterSpec
@@ -28,14 +29,14 @@ from activebroker.filters.shipping.next_version import (
     without_migration,
 )
 from activebroker.filters.shipping.unsaved_state import warn_of_unsaved_state
-from activebroker.filters.tables.table import join_tables
+from activebroker.filters.tables.table import joined_tables
 from activebroker.protocol.requests import Reconfigure
 from activebroker.protocol.specs import FilterInfo
 
 log = logging.getLogger(__name__)
 
 
-class Upgrades:
+class Upgrades(Closeable):
     """The upgrades by one `Channel` object. `later` are the versions that came after the one with
     which `derive` has found the channel: a program that runs again asks for them once more."""
 
@@ -51,6 +52,18 @@ class Upgrades:
     def begin_with(self, filter: object, needs_code: bool) -> None:
         """`derive` has found the channel with this filter, which it may have to deploy again."""
         self._preceding = filter if self._later or needs_code else None
+        if self._later:
+            self._membership.objects.remember(self)
+
+    def close(self) -> None:
+        """Warn if the program ends without having asked for the version that its channel runs."""
+        if self._later:
+            log.warning(
+                "channel %r was upgraded since it had this program's filter, and keeps its later "
+                "code. To go back, call upgrade on fabric.channel(%r), or use fabric.apply.",
+                *(self._name, self._name),
+            )
+        self._later = ()
 
     def upgrade(
         self,
@@ -82,17 +95,20 @@ class Upgrades:
         fields: Fields,
         timeout: float,
     ) -> tuple[Successor | None, bool]:
-        membership, key = self._membership, self._membership.signing_key
-        several = isinstance(filter, Mapping)
+        membership, several = self._membership, isinstance(filter, Mapping)
         info = (membership.outline_filter if several else membership.describe_filter)(self._name)
-        running = info.envelope
         if is_bare(filter):
             filter = self._completed(filter, info)
         new = self._successor(info, filter, migrate, input, fields)
-        envelope = new.envelope
         membership.register(new.output)
-        if envelope.tables:
-            join_tables(filter, membership)
+        with joined_tables(filter if new.envelope.tables else None, membership):
+            return self._request(info, new, filter, fields, timeout)
+
+    def _request(
+        self, info: FilterInfo, new: Successor, filter: object, fields: Fields, timeout: float
+    ) -> tuple[Successor | None, bool]:
+        membership, key = self._membership, self._membership.signing_key
+        running, envelope = info.envelope, new.envelope
         readers = zip(
             [each for _, each in new.branches] or [envelope],
             info.branches or [running],

@@ -10,7 +10,7 @@ import hashlib
 import inspect
 from collections.abc import Sized
 from contextlib import suppress
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from cloudpickle import cloudpickle as internals
@@ -22,6 +22,7 @@ _BEHAVIOUR = (
     *("co_name", "co_code", "co_consts", "co_names", "co_varnames", "co_freevars", "co_cellvars"),
     *("co_argcount", "co_posonlyargcount", "co_kwonlyargcount", "co_flags", "co_exceptiontable"),
 )
+_ORIGIN = "__module__", "__file__", "__cached__", "__spec__", "__loader__", "__path__"
 _RUNTIME = ("activebroker", "builtins", "typing")
 # What Python notes in a class, differently from one version to the next.
 _NOTES = frozenset(
@@ -42,6 +43,11 @@ def former_identity(value: Any) -> str:
     """The digest by which stored channels may know a filter. It depends on whether this process
     has pickled or copied an instance of one of the filter's classes."""
     return hashlib.sha256(pickled_by(_Former, value)).hexdigest()
+
+
+def portable_identity(value: Any) -> str:
+    """As `identity`, but the same from any folder, and under any names of the user's modules."""
+    return hashlib.sha256(pickled_by(_Portable, value)).hexdigest()
 
 
 def is_equal(one: object, other: object) -> bool:
@@ -138,6 +144,28 @@ class _Canonical(Pickler):
 
 class _Former(_Canonical):
     notes = _Canonical.notes[:-1]
+
+
+class _Portable(_Canonical):
+    notes = *_Canonical.notes, "__module__"
+
+    def reducer_override(self, value: Any) -> Any:
+        reduced = super().reducer_override(value)
+        if not isinstance(reduced, tuple):
+            return reduced
+        make, arguments, *rest = reduced
+        if isinstance(value, FunctionType) and make is internals._make_function:
+            rest[0][1].pop("__module__", None)
+            return make, (arguments[0], *arguments[2:]), *rest
+        if isinstance(value, ModuleType | type):
+            arguments = tuple(map(_without_origin, arguments))
+            return make, arguments, *map(_without_origin, rest)
+        return reduced
+
+
+def _without_origin(value: Any) -> Any:
+    """The namespace of a module or a class, without what says where that is from."""
+    return {k: v for k, v in value.items() if k not in _ORIGIN} if type(value) is dict else value
 
 
 def _order(member: Any) -> str:

@@ -168,6 +168,8 @@ class FilterSpec:
 
         Raises InvalidFilter where it is none of these.
         """
+        if isinstance(given, FilterSpec):
+            return given
         if isinstance(given, Async):
             if not (spec := cls.of(given.filter)).is_async:
                 raise InvalidFilter(

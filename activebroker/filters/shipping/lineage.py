@@ -26,12 +26,14 @@ class Version(Struct, frozen=True, omit_defaults=True):
     former: str = ""  # see `Lineage`
     fields: Chosen = None
     modules: str = ""  # see `Lineage`; a stored filter may lack it
+    portable: str = ""  # likewise
 
     def is_same(self, other: Version) -> bool:
         if self.fields != other.fields or len({self.modules, other.modules} - {""}) > 1:
             return False
         if self.python == other.python:
-            return bool({self.identity, self.former} & {other.identity, other.former} - {""})
+            own = {self.identity, self.former, self.portable} - {""}
+            return not own.isdisjoint((other.identity, other.former, other.portable))
         return bool(self.text) and self.text == other.text
 
 
@@ -64,6 +66,7 @@ class Lineage(Struct, frozen=True, omit_defaults=True):
     parts: tuple[tuple[str, int], ...] = ()
     former: str = ""  # its `former_identity`, if that differs from its identity
     modules: str = ""  # a digest of the modules that are shipped as source
+    portable: str = ""  # its `portable_identity`, if its channel has a name or is kept
 
     @property
     def carries(self) -> bool:

@@ -63,6 +63,7 @@ def version_of(envelope: Envelope) -> Version:
         lineage.former,
         envelope.fields,
         lineage.modules,
+        lineage.portable,
     )
 
 

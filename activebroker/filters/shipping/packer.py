@@ -37,6 +37,7 @@ from activebroker.filters.pickling.identity import (
     compared_attributes,
     former_identity,
     identity,
+    portable_identity,
     text_digest,
 )
 from activebroker.filters.pickling.imports import imports_after
@@ -114,11 +115,12 @@ def pack(
             shipped = *spec.code, input_type.cls, output.cls, special, classes
             body = dump_code(shipped, _entries(spec.written), spec.imports, installed)
         digest, text, former = spec.identity, spec.lineage.text, spec.lineage.former
+        portable = spec.lineage.portable
         if named and not digest:
             cls, args, instance, _ = spec.code
             given = args, compared_attributes(instance)
             digest, text = identity(spec.code[:3]), text_digest(cls, *given)
-            former = former_identity(spec.code[:3])
+            former, portable = former_identity(spec.code[:3]), portable_identity(spec.code[:3])
     except (SyntaxError, ImportError) as error:
         raise InvalidFilter(
             f"Filter {spec.name} imports a module that cannot be shipped: {error}"
@@ -185,6 +187,7 @@ def pack(
         lineage=msgspec.structs.replace(
             spec.lineage,
             text=text,
+            portable=portable,
             modules=imports_after(body).digest,
             former="" if former == digest else former,
             attributes=spec.lineage.attributes.then(extraction),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import date
 from typing import Any, Generic, NoReturn, Self, TypeVar, overload
@@ -160,6 +160,10 @@ class Table(Generic[T_co]):
     def _join(self, membership: Any) -> None:
         """A filter that reads it is about to run in this fabric."""
 
+    def _settle(self) -> bool:
+        """That filter runs there now. Returns whether the table has got other rows."""
+        return False
+
     def _unbound(self) -> NoReturn:
         raise InvalidFilter(
             f"Table {self.name!r} is not available here. A filter reads the tables that it "
@@ -224,17 +228,28 @@ def pickled_tables() -> Iterator[dict[TableRef, Table]]:
         _FOUND.reset(token)
 
 
+def references_in(filter: object) -> list[Table]:
+    """The tables of a filter, and its `as_of` views; none if it cannot be pickled."""
+    with pickled_tables() as found, suppress(Exception):  # packing reports that
+        dumps(dict(filter) if isinstance(filter, Mapping) else filter)
+    return list(found.values())
+
+
 def tables_in(filter: object) -> list[Table]:
     """Of a filter that could be packed."""
-    with pickled_tables() as found:
-        dumps(dict(filter) if isinstance(filter, Mapping) else filter)
-    return [table._original for table in found.values()]
+    return [table._original for table in references_in(filter)]
 
 
-def join_tables(filter: object, membership: object) -> None:
-    """Bring those of `load_table` into the fabric in which a filter is about to run."""
-    for table in tables_in(filter):
+@contextmanager
+def joined_tables(filter: object, membership: object) -> Iterator[None]:
+    """Bring those of `load_table` into the fabric in which a filter is about to run. A table that
+    is there already has other readers, and gets its new rows only if the block succeeds."""
+    tables = tables_in(filter)
+    for table in tables:
         table._join(membership)
+    yield
+    for table in tables:
+        table._settle()
 
 
 def present_pins(filter: object) -> dict[str, Pin]:

@@ -67,6 +67,7 @@ class Chain:
         self.switched = 0  # the depth at which a subscription has asked to switch
         # By kind, the latest version that was asked for, and the latest whose call has returned.
         self.asked, self.confirmed = Counter[str](), Counter[str]()
+        self.together: list[dict[str, int]] = []  # the versions that each apply has asked for
         self.at_supplier: set[str] = set()  # the kinds that were ever asked to run there
         self.repairs = Counter[str]()  # the upgrades of stopped filters, by kind
         self._repairing: set[str] = set()
@@ -77,15 +78,15 @@ class Chain:
         self.total: int | None = None  # in the end: the value of the shared object
         self.table = TableHistory()
         self._programs, self._users, self._world = programs, programs.users, programs.world
-        self._changing: set[str] = set()
-        self._half_upgraded: set[str] = set()
+        self.changing: set[str] = set()
+        self.half_upgraded: set[str] = set()
         self._homes: dict[str, str] = {}  # the brokers of local logs
-        self._codes: dict[str, code.Code] = {}
+        self.codes: dict[str, code.Code] = {}
         for depth, link in enumerate(self.links):
             if link.kind in JOINS:
                 left = [f"{self.name_at(depth)}/{each}" for each in suppliers]
                 suppliers = [*left, f"{RIGHT}/{RIGHT_SUPPLIER}"]
-            self._codes[link.kind] = self._code(link, depth, suppliers)
+            self.codes[link.kind] = self._code(link, depth, suppliers)
             suppliers = [STREAMS[link.kind]] if link.kind in OPERATORS else suppliers
 
     def _code(self, link: Link, depth: int, suppliers: list[str]) -> code.Code:
@@ -126,7 +127,7 @@ class Chain:
 
     def type_at(self, depth: int) -> EventType:
         name = self.name_at(depth)
-        return code.packed(self._codes[name]).output if name in (*OPERATORS, "rules") else self.type
+        return code.packed(self.codes[name]).output if name in (*OPERATORS, "rules") else self.type
 
     # --- places -------------------------------------------------------------------------------
 
@@ -180,7 +181,7 @@ class Chain:
         yield from self.add(Derive(parent, name, envelope, home, "", log=spec))
 
     def _derive(self, link: Link, depth: int) -> Script[None]:
-        packed, parent = code.packed(self._codes[link.kind]), self.name_at(depth)
+        packed, parent = code.packed(self.codes[link.kind]), self.name_at(depth)
         since = {parent: Since()} if depth == self.job.live else {}
         since |= {RIGHT: Since()} if packed.branches and self._replays_right else {}
         if not self.job.live and (not depth or parent == "log"):  # a log starts the replay above it
@@ -288,7 +289,7 @@ class Chain:
         if (link := pick(links, step.object)) and (yield from self._change(link, upgrades)):
             self._programs.took_effect(
                 Feature.UPGRADE
-                if upgrades or link.kind in self._half_upgraded
+                if upgrades or link.kind in self.half_upgraded
                 else Feature.RECONFIGURE
             )
 
@@ -310,18 +311,18 @@ class Chain:
     def _change(self, link: Link, upgrades: bool) -> Script[bool]:
         """Ask for the next version. Returns whether the call has succeeded."""
         kind, programs = link.kind, self._programs
-        while kind in self._changing:
+        while kind in self.changing:
             yield LOOK
-        self._changing.add(kind)
+        self.changing.add(kind)
         was_pending = self.asked[kind] > self.confirmed[kind]
-        upgrades |= kind in self._half_upgraded  # its error says to repeat the call
+        upgrades |= kind in self.half_upgraded  # its error says to repeat the call
         version = self.asked[kind] = min(self.asked[kind] + 1, UNWANTED - 1)
         pack = code.upgrade if upgrades else code.reconfiguration
         names, input = [f"{kind}.{PARTIAL}"] * link.partial + [kind], self.type
         for name in names if upgrades else names[:1]:
             if succeeded(answer := (yield from programs.attempt(DescribeFilter(name)))):
                 info = answer.result
-                body = pack(self._codes[kind], version, info.envelope, info.branches, input)
+                body = pack(self.codes[kind], version, info.envelope, info.branches, input)
                 input, patience = payload_of(body.envelope).output, self._world.options.patience
                 answer = yield from programs.attempt(replace(body, channel=name, patience=patience))
             if answer.error and answer.error.cause == Cause.OUTDATED and was_pending:
@@ -333,8 +334,8 @@ class Chain:
         if succeeded(answer) and (upgrades or kind not in OPERATORS):
             self.confirmed[kind] = version
         if upgrades and link.groups and not succeeded(answer):
-            self._half_upgraded.add(kind)
-        self._changing.remove(kind)
+            self.half_upgraded.add(kind)
+        self.changing.remove(kind)
         return succeeded(answer)
 
     # --- dead letters and shared objects ------------------------------------------------------
@@ -352,7 +353,7 @@ class Chain:
                 world = self._world
                 is_stopped = given_up(world.directory).get(link.kind) == Cause.QUARANTINE
                 # An upgrade that is next in turn ends a quarantine before the answer comes.
-                was_stopped = is_stopped or link.kind in self._changing
+                was_stopped = is_stopped or link.kind in self.changing
                 if world.costly or (link.kind in world.killers and was_stopped):
                     self._programs.expected(answer)
 

@@ -6,6 +6,7 @@ from bisect import bisect
 from collections import Counter
 from collections.abc import Hashable, Iterator
 from itertools import product
+from operator import eq, lt
 from typing import Any
 
 from activebroker.core.errors import Cause
@@ -500,8 +501,25 @@ class Checker:
             most = (origin.asked if is_sent else self._chain.asked)[kind]
             if not (least := max(latest, origin.confirmed[kind])) <= version <= most:
                 yield f"version: {kind} took {row.trace} in {version}, not {least} to {most}"
+            yield from self._applied_together(kind, depth, row.trace)
             # Each key group changes at a point of its own, and these events go to any of them.
             latest = 0 if link.groups and kind in STATELESS else version
+
+    def _applied_together(self, kind: str, depth: int, trace: str) -> Iterator[str]:
+        """An event passes the versions of one apply at all its steps or at none, unless it waits
+        in the state of one."""
+        if not self._chain.together or kind in (*ALIGNED, "idle"):
+            return
+        for above in self._job.links[:depth][::-1]:
+            if above.kind in (*ALIGNED, "idle", "rules"):
+                return
+            if trace not in self._marks.get(above.kind, ()):
+                continue
+            had = [self._marks[each][trace][0] for each in (above.kind, kind)]
+            for versions in self._chain.together:
+                asked = [versions.get(each, 0) for each in (above.kind, kind)]
+                if all(asked) and any(map(eq, had, asked)) and any(map(lt, had, asked)):
+                    yield f"apply: {trace} passed {above.kind} and {kind} in {had}, not {asked}"
 
     # --- tables -------------------------------------------------------------------------------
 

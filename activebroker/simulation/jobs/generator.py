@@ -12,6 +12,7 @@ from activebroker.core.combinations import combine
 from activebroker.routing.policies import ROUTERS
 from activebroker.simulation.features import Feature, draw_features
 from activebroker.simulation.jobs.devices import with_devices
+from activebroker.simulation.jobs.pipelines import with_applies
 from activebroker.simulation.jobs.placements import with_placements
 from activebroker.simulation.jobs.stores import with_store
 from activebroker.simulation.model.job import (
@@ -121,7 +122,7 @@ def draw_job(
     scenario = Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
     scenario = with_devices(scenario, features)
     scenario = with_store(scenario) if F.OBJECT_STORE in features else scenario
-    return with_placements(scenario, features)
+    return with_applies(with_placements(scenario, features), features)
 
 
 def _crowd(rng: random.Random, features: frozenset[Feature]) -> tuple[Narrow, ...]:

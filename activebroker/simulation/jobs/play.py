@@ -23,6 +23,7 @@ from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs.allowance import Losses
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.checker import Checker
+from activebroker.simulation.jobs.pipelines import Applies
 from activebroker.simulation.jobs.programs import LOOK, Programs, Script, is_ready
 from activebroker.simulation.jobs.publishers import Publishers, hosts_by_supplier
 from activebroker.simulation.jobs.readers import MIRROR, Readers
@@ -92,6 +93,7 @@ class Play:
         self._programs = programs = Programs(users)
         self._chain = chain = Chain(programs, job, list(hosts_by_supplier(job, scenario.options)))
         self._publishers = Publishers(programs, chain, scenario.seed)
+        self._applies = Applies(programs, chain)
         self._readers = Readers(programs, chain)
         self._table = TableOwner(programs, chain, scenario.seed)
         self._groups = Groups(users, job.json)
@@ -176,6 +178,7 @@ class Play:
             "relieve": publishers.relieve,
             "upgrade": chain.change,
             "reconfigure": chain.change,
+            "apply": self._applies.apply,
             "replay": chain.replay,
             "subscribe": readers.subscribe,
             "switch": readers.switch,

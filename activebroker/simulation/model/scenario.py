@@ -44,6 +44,7 @@ Do = Literal[
     "attach",
     "split",
     "reconfigure",
+    "apply",
     "upgrade",
     "close supplier",
     "close derived",

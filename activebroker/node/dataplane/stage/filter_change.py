@@ -9,6 +9,8 @@ new state. So what it makes with the new parameters is never made again with the
 
 New code may fail, and so it is *prepared* first, beside the old filter. The stage then waits until
 the directory has heard from all stages of the filter.
+
+If several filters change together, each stage only *pauses* at that point, with a checkpoint.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from activebroker.matching import COUNTED
 from activebroker.node.dataplane.flow.inlet import InFlow, Inlet, Item, offsets_after
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.activity import (
+    INPUT,
     UNREPEATABLE,
     Activity,
     Task,
@@ -54,8 +57,9 @@ class FilterChange:
         self.passed = passed
         self.prepares = prepares
         self.outcome: bool | str | None = None  # the answer to `ChangeStage`, once it is known
-        self.forgone = frozenset[str]()  # see `ChangeStage`, also for the next
+        self.forgone = frozenset[str]()  # see `ChangeStage`, also for the next two
         self.branches: dict[str, tuple[Envelope, Envelope]] = {}
+        self.pauses = False
         self._after = dict(after)
         self._ending = ending
         self._arrived = _end(inbox)
@@ -115,6 +119,7 @@ class FilterChanger(Activity):
         self.change: FilterChange | None = None
         self._begun: FilterChange | None = None  # on which the driver works
         self.last = 0  # the id of the last change that was carried out
+        self._is_paused = False
         self._inlet, self._inbox, self._outlet = inlet, inbox, outlet
         self._checkpointer, self._scheduler = checkpointer, scheduler
 
@@ -122,6 +127,11 @@ class FilterChanger(Activity):
     def is_under_way(self) -> bool:
         """A change of the filter is under way."""
         return self.change is not None
+
+    @blocks(*INPUT, *UNREPEATABLE, Task.CAPTURE, Task.IDLE_HOOK, Task.DEFER, Task.FOLD)
+    def is_paused(self) -> bool:
+        """The filter waits at a checkpoint, while a pipeline changes."""
+        return self._is_paused
 
     def request(
         self,
@@ -155,6 +165,7 @@ class FilterChanger(Activity):
 
     def cancel(self, id: int) -> bool:
         """Do not carry out a change, after all. Returns whether the filter continues as it was."""
+        self._is_paused = False
         if self._scheduler.state is StageState.PREPARED:
             self.change = None
             self._scheduler.enter(StageState.IDLE)
@@ -179,7 +190,12 @@ class FilterChanger(Activity):
         if change.awaits_repeats(self._outlet, suppliers) or not change.due(*position):
             return None
         checkpointer.go_past(change.passed)
-        return self._work(change)
+        if not change.pauses:
+            return self._work(change)
+        self._is_paused = True
+        checkpointer.commit()
+        checkpointer.hurry({})
+        return None
 
     def complete(self) -> ChangeFilter | None:
         """New code is prepared: the work that puts it in use, once the directory asks for that."""
@@ -205,6 +221,8 @@ class FilterChanger(Activity):
         if self._scheduler.state is StageState.HOLDING and not self._checkpointer.change:
             self._scheduler.enter(StageState.IDLE)
             change.outcome = True
+        if self._is_paused and change.outcome is None and not self._checkpointer.holds:
+            change.outcome = self._checkpointer.in_use  # else its channel is being closed
         if change.outcome is not None:
             self.change = None
         return change.outcome

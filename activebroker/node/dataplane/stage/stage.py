@@ -198,7 +198,7 @@ class Stage(Assembly):
         if self.order.due:
             return self._work(takes=False) if outlet.ready and self._may_run() else None
         while (change := self.changer.start(beside)) is None and self._next():
-            if not (outlet.ready or self.calls.is_under_way):
+            if self.changer.is_paused or not (outlet.ready or self.calls.is_under_way):
                 break
             _, item = inbox.items[0]
             if isinstance(item, Mark):
@@ -217,6 +217,8 @@ class Stage(Assembly):
                 self.output.emit(
                     across_epochs(self.epochs, outlet, (), made) if is_behind else made
                 )
+        if self.changer.is_paused:
+            return self._checkpoint()
         if inbox.skipped and not inbox and change is None:
             self.checkpointer.go_past(inbox.skipped)
             inbox.skipped = {}

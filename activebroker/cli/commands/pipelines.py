@@ -1,0 +1,123 @@
+"""`activebroker apply`, `rollback` and `pipelines`."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import redirect_stdout
+from dataclasses import asdict
+from datetime import datetime
+from typing import Annotated
+
+import typer
+from rich.table import Table
+
+from activebroker.cli.support.code_loader import load
+from activebroker.cli.support.console import console, print_json
+from activebroker.cli.support.session import Address, AsJson, Key, visit
+from activebroker.core.errors import ActiveBrokerError, InvalidArgument, InvalidFilter, suggestion
+from activebroker.fabric import Fabric
+from activebroker.fabric.pipelines.changes import Changes
+from activebroker.filters.rules.loader import what_was_raised
+from activebroker.observe.cells import plain
+
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the changes, and make none.")]
+Prune = Annotated[
+    bool, typer.Option("--prune", help="Allow dropping states, logs and sources' positions.")
+]
+Timeout = Annotated[
+    float,
+    typer.Option(metavar="SECONDS", min=0.1, help="For each phase in which earlier events pass."),
+]
+
+
+def apply(
+    address: Address,
+    target: Annotated[
+        str,
+        typer.Argument(metavar="FILE.py:NAME", help="A function of a fabric; also module:NAME."),
+    ],
+    name: Annotated[
+        str | None, typer.Option(help="The pipeline's name; by default the function's.")
+    ] = None,
+    dry_run: DryRun = False,
+    prune: Prune = False,
+    timeout: Timeout = 30.0,
+    key: Key = None,
+    as_json: AsJson = False,
+) -> None:
+    """Make the fabric equal to a pipeline while events flow: all of its changes, or none.
+
+    This imports the file, and runs the function.
+    """
+    with redirect_stdout(sys.stderr):  # what the file prints is no part of the answer
+        function = load(target)
+        if not callable(function):
+            raise InvalidArgument(f"Name the pipeline's function, as in {target}:NAME.")
+
+        def pipeline(fabric: Fabric) -> None:
+            try:
+                function(fabric)
+            except ActiveBrokerError:
+                raise
+            except Exception as error:
+                raise InvalidFilter(
+                    f"{target} raised {what_was_raised(error, __file__)}."
+                ) from error
+
+        name = getattr(function, "__name__", "") if name is None else name
+        with visit("apply", address, key) as fabric:
+            changes = fabric.apply(
+                pipeline, name=name, dry_run=dry_run, prune=prune, timeout=timeout
+            )
+    _report(changes, dry_run, as_json)
+
+
+def rollback(
+    address: Address,
+    pipeline: Annotated[str, typer.Argument(help="The pipeline's name.")],
+    to: Annotated[
+        int | None, typer.Option(metavar="REVISION", help="By default the one before the last.")
+    ] = None,
+    dry_run: DryRun = False,
+    prune: Prune = False,
+    timeout: Timeout = 30.0,
+    key: Key = None,
+    as_json: AsJson = False,
+) -> None:
+    """Return a pipeline to the code of an earlier revision, with its present state."""
+    with visit("rollback", address, key) as fabric:
+        changes = fabric.rollback(pipeline, to=to, dry_run=dry_run, prune=prune, timeout=timeout)
+    _report(changes, dry_run, as_json)
+
+
+def pipelines(
+    address: Address,
+    pipeline: Annotated[str | None, typer.Argument(help="Only this pipeline.")] = None,
+    key: Key = None,
+    as_json: AsJson = False,
+) -> None:
+    """List the revisions of pipelines."""
+    with visit("pipelines", address, key) as fabric:
+        every = fabric.pipelines()
+    found = [each for each in every if pipeline in (None, each["pipeline"])]
+    if pipeline is not None and not found:
+        known = [each["pipeline"] for each in every]
+        raise InvalidArgument(f"There is no pipeline {pipeline!r}.{suggestion(pipeline, known)}")
+    if as_json:
+        print_json(found)
+        return
+    table = Table("pipeline", "revision", "applied", "changes", box=None, pad_edge=False)
+    for each in found:
+        applied = f"{datetime.fromtimestamp(each['time']).astimezone():%Y-%m-%d %H:%M:%S}"
+        state = "" if each["finished"] else f"; incomplete. {each['error']}"
+        cells = each["pipeline"], str(each["number"]), applied, each["summary"] + state
+        table.add_row(*map(plain, cells))
+    console().print(table if found else "There are no pipelines.")
+
+
+def _report(changes: Changes, dry_run: bool, as_json: bool) -> None:
+    if as_json:
+        print_json(asdict(changes) | {"applied": bool(changes) and not dry_run})
+        return
+    for line in str(changes).splitlines() + ["Nothing was changed: this is a dry run."] * dry_run:
+        console().print(plain(line), soft_wrap=True)

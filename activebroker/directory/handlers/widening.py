@@ -1,0 +1,89 @@
+"""Lets a filter be sent what two of its versions want, and names the point between them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial, reduce
+
+from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.pushdown import Pushdown
+from activebroker.directory.model.channels import Derived, Made, Relay
+from activebroker.directory.model.derivation import Next
+from activebroker.directory.model.flow import Flow
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.parts import Outlet
+from activebroker.filters import Envelope
+from activebroker.matching import EVERYTHING, Interest, union
+from activebroker.protocol.orders import ChangeStage
+from activebroker.protocol.specs import Offsets, later
+
+Orders = list[tuple[str, ChangeStage]]  # each for its node
+
+
+def relays_of(graph: Graph, channel: Derived) -> list[Relay]:
+    """The relays that feed a filter."""
+    outlets = (outlet for outlet, flows in graph.feeds(channel) if flows)
+    return [relay for outlet in outlets if (relay := graph.relay_at(outlet)) is not None]
+
+
+def wide_interest(graph: Graph, channel: Derived, envelope: Envelope) -> Interest:
+    """What a filter wants now, or with another envelope."""
+    now = channel.interest_of(channel.envelope, EVERYTHING)
+    wanted = [now, *(each.interest for each in graph.feeding_inlets(channel))]
+    own = [Interest(e.json, assumes=e.assumes, fields=e.needs, any_of=e.any_of) for e in wanted]
+    either = union([*own, channel.interest_of(envelope, EVERYTHING)], certain=False)
+    return channel.within_right(either)
+
+
+def widen(
+    pushdown: Pushdown, channel: Derived, relays: list[Relay], wide: Interest, until: float
+) -> Change[dict[int, Offsets] | None]:
+    """Let the filter be sent what it wants with either parameters, over all hops. Returns as
+    `Pushdown.want` does, once all that was published before has been sent to the filter."""
+    parent = channel.parent
+    widened = yield from pushdown.want(channel, wide)
+    if widened is None:
+        return None
+    if relays:
+        yield from pushdown.feed_relays(parent)
+        since = reduce(later, (each.since for relay in relays for each in relay.lineage))
+        widened = {id: later(at, since) for id, at in widened.items()}
+    above: list[Made] = [*relays, *channel.branches]
+    for each in above:
+        if not (yield from pushdown.flush(each, until, backlogs=True)):
+            return None
+    if isinstance(parent, Derived):
+        if parent.sequenced:
+            whole = yield from pushdown.widen(parent)
+            # A parent that is recovered may forward more of those events than it did, but not all.
+            if parent.recovers:
+                widened = {id: later(at, whole) for id, at in widened.items()}
+        if not (yield from pushdown.flush(parent, until, backlogs=True)):
+            return None
+    return widened if (yield from pushdown.await_backlogs(channel, until)) else None
+
+
+def orders_for(
+    channel: Derived,
+    change: Next,
+    feeds: list[tuple[Outlet, list[Flow]]],
+    sent: list[Offsets],
+    widened: dict[int, Offsets],
+    branches: Sequence[tuple[str, Envelope]],
+) -> Orders:
+    """What lets the stages change, each after what it was `sent`."""
+    after: dict[int, dict[int, Offsets]] = {id: {} for id in channel.stages}
+    passed: dict[int, Offsets] = {id: {} for id in channel.stages}
+    for (outlet, flows), upto in zip(feeds, sent, strict=True):
+        for flow in flows:
+            stage_id = flow.inlet.id
+            after[stage_id][outlet.id] = upto
+            passed[stage_id] = later(passed[stage_id], widened[outlet.id])
+    order = partial(ChangeStage, forgone=channel.recovery.forgone)
+    if (entry := channel.whole.entry).aligns and channel not in entry.branches:
+        pairs = zip(entry.branches, branches, strict=False)
+        order = partial(order, branches={name: (e.envelope, new) for e, (name, new) in pairs})
+    return [
+        (stage.node, order(id, change.id, change.envelope, after[id], passed[id]))
+        for id, stage in channel.stages.items()
+    ]

@@ -1,0 +1,1 @@
+"""Pipelines: `applier.py` carries out a revision, and `cutover.py` changes its filters together."""

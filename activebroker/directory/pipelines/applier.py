@@ -1,0 +1,439 @@
+"""Carries out a revision of a pipeline: all of it, or nothing.
+
+Whatever can fail is tried before the revision is stored. The same write changes the filters and
+deletes the removed ones. New steps and sources follow; after a crash, the next start adds them.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import ActiveBrokerError, ApplyFailed, Cause, NameTaken
+from activebroker.directory.engine.changes import Attempt, Change, Together, Until
+from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.request_queue import RequestQueue
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers.derivations import Derivations
+from activebroker.directory.handlers.reconfiguration import Prepared, conclude, prepare, reconfigure
+from activebroker.directory.handlers.repetition import await_repetition
+from activebroker.directory.handlers.sources import Sources
+from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
+from activebroker.directory.handlers.table_references import check_name, table_named
+from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.derivation import Definition
+from activebroker.directory.model.names import (
+    broker_named,
+    central_brokers,
+    channel_named,
+    source_named,
+)
+from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SUPPLIER
+from activebroker.directory.model.roles import Keeper, Log, Sink
+from activebroker.directory.pipelines import revisions
+from activebroker.directory.pipelines.cutover import Cutover, error_of, why_no_pause
+from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.directory.placement.moves import Moves
+from activebroker.directory.plans import plan
+from activebroker.directory.plans.deployment import add_step
+from activebroker.directory.recovery import dead_letters
+from activebroker.directory.recovery.checkpoint_store import CheckpointStore
+from activebroker.directory.recovery.teardown import Teardown
+from activebroker.filters import Envelope
+from activebroker.protocol.orders import AwaitStageEnd, Deploy, Undeploy
+from activebroker.protocol.pipelines import ANYWHERE, PipelineInfo, Revision, Step
+from activebroker.protocol.requests import (
+    ApplyPipeline,
+    ChangeRequest,
+    CloseChannel,
+    Derive,
+    Move,
+    ReadPipeline,
+)
+from activebroker.protocol.roles import FilterRole
+from activebroker.protocol.sources import AddSource, ChangeSource
+from activebroker.protocol.stage_spec import StageSpec
+
+log = logging.getLogger(__name__)
+LAST_WRITE = 2.0  # seconds for a removed sink, before the removed filters above it end
+
+
+@dataclass(slots=True)
+class Applier:
+    """`read` and `apply` are changes; `obstacle_of` says what a request would have to wait for."""
+
+    context: Context
+    wiring: Wiring
+    queue: RequestQueue
+    teardown: Teardown
+    checkpoints: CheckpointStore
+    placement: SupplierPlacement
+    moves: Moves
+    derivations: Derivations
+    upgrades: StoppedUpgrades
+    sources: Sources
+    obstacle_of: Callable[[ChangeRequest], str | None]
+
+    def names(self, body: ReadPipeline | ApplyPipeline) -> list[str]:
+        """The names that a request uses or may create."""
+        if isinstance(body, ReadPipeline):
+            return [f"pipeline {body.pipeline}"]
+        last = revisions.history(self.context, body.revision.pipeline)[-1:]
+        return [name for each in (*last, body.revision) for name in _names(each)]
+
+    def obstacle(self, body: ReadPipeline | ApplyPipeline) -> str | None:
+        """An apply waits for what its upgrades, and the closing of its other steps, would."""
+        requests: list[ChangeRequest] = [body]
+        if isinstance(body, ApplyPipeline):
+            upgraded = {each.channel for each in body.upgrades}
+            known = (name for name in self.names(body) if name in self.context.graph.channels)
+            is_repair = any(map(self.upgrades.is_dormant, self._derived(upgraded)))
+            requests += [*body.upgrades, *(() if is_repair else map(CloseChannel, known))]
+        return next(filter(None, map(self.obstacle_of, requests)), None)
+
+    def read(self, body: ReadPipeline) -> Change[PipelineInfo]:
+        yield from ()
+        history = revisions.history(self.context, body.pipeline)
+        summaries = tuple(replace(each, steps=()) for each in history)
+        if not body.pipeline:
+            return PipelineInfo(summaries)
+        last = history[-1] if history else None
+        asked = next((each for each in history if each.number == body.revision), None)
+        names = [*body.steps, *(step.name for each in (last, asked) if each for step in each.steps)]
+        found = revisions.running(self.context, self.sources, body.pipeline, names)
+        for channel in self._derived(found):
+            is_dormant = any(map(self.upgrades.is_dormant, channel.steps))
+            found[channel.name] = replace(found[channel.name], dormant=is_dormant)
+        return PipelineInfo(summaries, last, asked, found)
+
+    def apply(self, body: ApplyPipeline) -> Change[None]:
+        """Raises ApplyFailed, and the errors of the requests that it stands for."""
+        new, context = body.revision, self.context
+        history = revisions.history(context, new.pipeline)
+        if any(each.token == new.token for each in history):
+            return  # the answer to this request was lost
+        last = history[-1] if history else Revision(new.pipeline, 0)
+        if new.number != last.number + 1:
+            text = f"Another process has applied revision {last.number} meanwhile. Apply again."
+            raise ApplyFailed(text, cause=Cause.OUTDATED)
+        staying = {step.name for step in new.steps}.difference(body.replaced)
+        gone = [e for e in (*(s.name for s in last.steps), *body.replaced) if e not in staying]
+        removed = [each for e in self._derived(dict.fromkeys(gone)) for each in e.steps]
+        retired = [e for e in dict.fromkeys((*last.retired, *gone)) if e in self.sources.all]
+        new = replace(new, time=context.time, owner=body.node, retired=tuple(retired))
+        added = [e for e in new.steps if e.name in body.replaced or not self._exists(e.name)]
+        self._check(new, added, removed)
+        yield Together([self._try(new, step) for step in added if step.name not in body.spliced])
+        cutover = Cutover(context, self.wiring, self.teardown, self.checkpoints, self.upgrades)
+        prepared: list[Prepared] = []
+        # The readers of a new table are checked against it.
+        early = [e for e in added if e.kind == "table" and not self._exists(e.name)]
+        early = [e for e in early if all(e.parents[0] != other.name for other in added)]
+        try:
+            yield from self._add_steps(replace(new, steps=tuple(early)))
+            if self._is_single(body, new, bool(added or removed)):
+                for each in body.upgrades:
+                    yield from reconfigure(
+                        context, self.wiring, self.placement, each, self.upgrades
+                    )
+                    context.recorder.declare(each.channel)
+            else:
+                yield from self._pause(body, new, removed, cutover, prepared)
+        except ActiveBrokerError:
+            yield from cutover.give_up()
+            for one in prepared:
+                yield from conclude(context, self.wiring, one, has_changed=False)
+            yield from self._abandon(self._derived(each.name for each in early), new)
+            raise
+        cutover.commit()
+        self._commit(new, removed)
+        yield Until(self._when_stored)
+        try:
+            yield from self._remove([e for e in removed if e.whole.name in body.replaced], new)
+            yield from self._add_steps(new)
+        except ActiveBrokerError as error:
+            new = replace(new, error=str(error))
+        yield from self._remove(removed, new)
+        yield from cutover.resume()
+        for one in prepared:
+            yield from conclude(context, self.wiring, one, has_changed=True)
+        yield from self._finish(new, body.moved, body.patience)
+
+    def restore(self) -> None:
+        """The fabric has resumed: complete the revisions that a crash has interrupted."""
+        try:
+            interrupted = [e for e in revisions.latest(self.context).values() if not e.finished]
+        except ActiveBrokerError as error:
+            log.error("%s", error)
+            return
+        for revision in interrupted:
+            away, names = partial(self._away, revision), list(_names(revision))
+            self.queue.submit(
+                self._complete(revision), lambda *_: None, away, math.inf, about=names
+            )
+
+    # --- before the revision is stored --------------------------------------------------------
+
+    def _derived(self, names: Iterable[str]) -> list[Derived]:
+        found = map(self.context.graph.channels.get, names)
+        return [each for each in found if isinstance(each, Derived) and not each.closed]
+
+    def _exists(self, name: str) -> bool:
+        return name in self.sources.all or bool(self._derived([name]))
+
+    def _check(self, new: Revision, added: list[Step], removed: list[Derived]) -> None:
+        """Raise unless the names and places are there, and no other channel would end."""
+        context, graph, own = self.context, self.context.graph, {e.name for e in new.steps}
+        for name, each in revisions.running(context, self.sources, new.pipeline, own).items():
+            if each.obstacle:
+                raise NameTaken(
+                    f"{name!r} exists already, and {each.obstacle}: choose another name."
+                )
+        coming = {step.name for step in added}
+        for step in added:
+            for parent in set(step.parents) - coming:
+                channel_named(graph, parent)
+            for at in _places(step):
+                broker_named(context.members, at)
+            if not self._derived([step.name]):
+                check_name(graph, step.name)
+        for step in new.steps:
+            for table in step.envelope.tables if step.envelope else ():
+                if table.name not in coming:
+                    table_named(context, table.name)
+        for channel in removed:
+            others = (*graph.children(channel), *graph.readers(channel.name))
+            for other in others:
+                if not (other.closed or other in removed or other.whole.name in own):
+                    raise ApplyFailed(
+                        f"{channel.whole.name!r} cannot be removed: {other.whole.name!r} reads it, "
+                        "and is no part of the pipeline. Close that first.",
+                        cause=Cause.REFUSED,
+                        channel=other.whole.name,
+                    )
+
+    def _try(self, new: Revision, step: Step) -> Change[None]:
+        """Load a new filter at its place, without events."""
+        at = self._place(new, step)
+        if step.kind != "filter" or at == SUPPLIER:
+            return
+        node, id = new.owner if at in FIXED_PLACES else at, self.context.graph.new_id()
+        spec = StageSpec(id, step.name, "python", step.envelope, new.owner, proof="instance")
+        try:
+            yield [(node, Deploy(spec, unconnected=True))]
+        except ActiveBrokerError:
+            self.context.ask(node, Undeploy(id, discard=True))
+            raise
+        yield from self.wiring.tidy([(node, Undeploy(id, discard=True))])
+
+    def _is_single(self, body: ApplyPipeline, new: Revision, has_more: bool) -> bool:
+        """Whether a revision only upgrades one filter, which cannot take part in a cutover."""
+        channels = self._derived(each.channel for each in body.upgrades)
+        if has_more or self._parents(new) or len({each.whole for each in channels}) != 1:
+            return False
+        return any(why_no_pause(self.context, step) for e in channels for step in e.steps)
+
+    def _parents(self, new: Revision) -> dict[Derived, str]:
+        """The first steps of those that stay and get another parent, with its name."""
+        return {
+            channel.heads[0]: step.parents[0]
+            for step in new.steps
+            for channel in self._derived([step.name])
+            if tuple(each.parent_name for each in channel.heads) != step.parents
+        }
+
+    def _pause(
+        self,
+        body: ApplyPipeline,
+        new: Revision,
+        removed: list[Derived],
+        cutover: Cutover,
+        prepared: list[Prepared],
+    ) -> Change[None]:
+        context, graph = self.context, self.context.graph
+        envelopes: dict[Derived, Envelope] = {}
+        for upgrade in body.upgrades:
+            one = yield from prepare(context, self.wiring, self.placement, upgrade, self.upgrades)
+            prepared.append(one)
+            if one.failure is not None:
+                raise error_of(one.channel, one.failure)
+            parts = one.channel.steps[one.channel.steps.index(one.channel.entry) :]
+            envelopes |= dict.fromkeys(parts, one.body.envelope)
+        names = {head: name for head, name in self._parents(new).items() if head not in removed}
+        by_name = {step.name: step for step in new.steps}
+        for head in names:
+            if isinstance(head, Sink) and (envelope := by_name[head.name].envelope):
+                envelopes[head] = envelope  # with the type of its new parent
+            top = head
+            while top.parent in removed and isinstance(top.parent, Derived):
+                top = top.parent
+            counting = replace(top.envelope, in_step=False)  # as an inserted step may be
+            wait = await_repetition(context, self.wiring.pushdown, top, counting, body.patience)
+            if (failure := (yield from wait)) is not None:
+                raise error_of(top, failure)
+        for step in (each for each in new.steps if each.name in body.spliced):
+            (blank, envelope), parent = (
+                body.spliced[step.name],
+                source_named(graph, step.parents[0]),
+            )
+            at, definition = self._place(new, step), Definition(blank, new.owner)
+            if at == SUPPLIER:
+                text = (
+                    f"{step.name!r} cannot be inserted at its suppliers. Insert it, then move it."
+                )
+                raise ApplyFailed(text, cause=Cause.REFUSED, channel=step.name)
+            planned = plan.Step(step.name, FilterRole(), (parent.name,), at, step.type, definition)
+            cutover.insert(add_step(context, planned), envelope)
+        parents: dict[Derived, Channel] = {e: source_named(graph, names[e]) for e in names}
+        yield from cutover.pause(envelopes, parents, removed, body.patience)
+        if context.records.failing:
+            raise ApplyFailed("The data directories cannot be written.", cause=Cause.HELD_UP)
+
+    def _commit(self, new: Revision, removed: list[Derived]) -> None:
+        context = self.context
+        revisions.store(context, new)
+        for channel in removed:
+            dead_letters.closed(context, channel)
+            context.recorder.forget(channel)
+        for table in self._derived(new.tables):
+            table.definition.lease, table.orphaned = None, None
+            context.recorder.update(table)
+
+    def _when_stored(self, done: Done) -> None:
+        self.context.records.after_storing(partial(done, None, None))
+
+    # --- afterwards ---------------------------------------------------------------------------
+
+    def _place(self, new: Revision, step: Step) -> str:
+        """By default a step runs beside its parent, so that no link is between them."""
+        brokers = central_brokers(self.context.members)
+        if step.at != ANYWHERE:
+            return step.at
+        if step.since:
+            return SUPPLIER  # the broker of the log
+        above = (each.at for each in self._derived(step.parents))
+        coming = (self._place(new, each) for each in new.steps if each.name in step.parents)
+        known = (at for at in chain(above, coming) if at in brokers)
+        return next(known, min(brokers, default=CONSUMER))
+
+    def _remove(self, removed: list[Derived], new: Revision) -> Change[None]:
+        """Sinks and logs complete their output. Filters end without `on_end`, whose results would
+        pass for those of whole streams."""
+        writers = [each for each in removed if isinstance(each, Sink | Log) and not each.closed]
+        for channel in (each for each in removed[::-1] if each in writers):
+            if isinstance(channel, Log):
+                yield from self._abandon(list(self.context.graph.below(channel)), new)
+            ends = [(node, AwaitStageEnd(id)) for node, id in channel.places]
+            yield from self.teardown.close(channel, flushed=True)
+            if channel.parent in removed:
+                yield from Attempt[object](self.wiring.to_members(ends), LAST_WRITE)
+        yield from self._abandon(removed, new)
+
+    def _abandon(self, channels: list[Derived], new: Revision) -> Change[None]:
+        reason = f"It was removed by revision {new.number} of pipeline {new.pipeline!r}."
+        for channel in channels:
+            if not channel.closed:
+                yield from self.teardown.abandon(channel, reason, Cause.CLOSED, is_wanted=True)
+
+    def _add_steps(self, new: Revision) -> Change[None]:
+        """Derive the missing steps, and give logs and sinks their options."""
+        for step in new.steps:
+            known = next(iter(self._derived([step.name])), None)
+            if step.envelope is None or not (known is None or isinstance(known, Log | Sink)):
+                continue
+            at = self._place(new, step) if known is None else known.placement.asked
+            body = Derive(
+                step.parents[0],
+                step.name,
+                step.envelope,
+                at,
+                new.owner,
+                log=step.log,
+                branches=step.branches,
+                since=step.since,
+                sink=step.connector,
+                partitioning=step.partitioning,
+                partial=step.partial,
+            )
+            yield from self.derivations.derive(body, self.upgrades.is_parked)
+            self.context.recorder.declare(step.name)
+
+    def _away(self, revision: Revision) -> str | None:
+        """What the rest of a revision has to wait for after a restart."""
+        missing = [each for each in revision.steps if not self._exists(each.name)]
+        for at in (at for step in missing for at in _places(step)):
+            if at not in self.context.members:
+                return f"Broker {at!r} is away"
+        known = (name for name in _names(revision) if name in self.context.graph.channels)
+        return next(filter(None, map(self.obstacle_of, map(CloseChannel, known))), None)
+
+    def _complete(self, revision: Revision) -> Change[None]:
+        if revisions.history(self.context, revision.pipeline)[-1].number == revision.number:
+            try:
+                yield from self._add_steps(revision := replace(revision, error=""))
+            except ActiveBrokerError as error:
+                revision = replace(revision, error=str(error))
+            yield from self._finish(revision, (), 0.0)
+
+    def _finish(self, new: Revision, moved: Collection[str], patience: float) -> Change[None]:
+        """Sources start last, and only if nothing is missing that would lose their events."""
+        if not new.error:
+            try:
+                yield from self._connect(new)
+                for step in (each for each in new.steps if each.name in moved):
+                    yield from self._move(new, step, patience)
+                for table in self._derived(revisions.expire(self.context, new.pipeline)):
+                    if isinstance(table, Keeper) and not self.context.graph.readers(table.name):
+                        yield from self.teardown.close(table.parent)
+                new = replace(new, finished=True, retired=())
+            except ActiveBrokerError as error:
+                new = replace(new, error=str(error))
+        revisions.store(self.context, new)
+        if new.error:
+            log.warning("pipeline %r is incomplete: %s", new.pipeline, new.error)
+            text = f"Revision {new.number} is in force, but incomplete: {new.error}"
+            raise ApplyFailed(f"{text} Apply again, or roll back.", cause=Cause.PARTLY_DONE)
+
+    def _connect(self, new: Revision) -> Change[None]:
+        for name in new.retired:
+            if (source := self.sources.all.get(name)) is not None and not source.removed:
+                yield from self.sources.change(
+                    ChangeSource(source.channel.name, name, removed=True)
+                )
+        for step in new.steps:
+            if step.kind == "source" and step.connector is not None:
+                known = self.sources.all.get(step.name)
+                at = self._place(new, step) if known is None else known.stored.at
+                is_local = at == CONSUMER if known is None else known.stored.local
+                adding = AddSource(step.parents[0], step.connector, step.type, new.owner)
+                place = None if is_local else at
+                yield from self.sources.add(
+                    replace(adding, at=place, paused=step.paused, keep=step.keep)
+                )
+
+    def _move(self, new: Revision, step: Step, patience: float) -> Change[None]:
+        if step.kind == "source":
+            yield from self.sources.change(ChangeSource(step.parents[0], step.name, place=step.at))
+            return
+        others = step.partitioning.brokers[1:] if step.partitioning else ()
+        yield from self.moves.move(Move(step.name, step.at, new.owner, patience, others))
+        self.context.recorder.declare(step.name)
+
+
+def _names(revision: Revision) -> Iterator[str]:
+    yield f"pipeline {revision.pipeline}"
+    yield from revision.tables
+    for step in revision.steps:
+        yield from (step.name, *step.parents)
+
+
+def _places(step: Step) -> list[str]:
+    """The brokers that a step names."""
+    named = step.partitioning.brokers if step.partitioning else [step.at]
+    return [at for at in named if at not in (ANYWHERE, *FIXED_PLACES)]

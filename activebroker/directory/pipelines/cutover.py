@@ -1,0 +1,230 @@
+"""Changes several filters at one cut, so that an event passes all old versions or all new ones.
+
+1. Each filter is sent what either version wants.
+2. The filters pause, parents first, each with a checkpoint. A checkpoint is stored only when the
+   subscribers have acknowledged all earlier output, so no event is left between two of them.
+3. Stages without flows make the new states. If anything has failed so far, the filters continue.
+4. One write stores all new code, states and parents.
+5. The filters are recovered from those checkpoints, as if their nodes had been lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import ApplyFailed, Cause
+from activebroker.directory.engine.changes import Attempt, Calls, Change, Together
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
+from activebroker.directory.handlers.upgrades import LATE, STAYS, Failure, refusal, will_count
+from activebroker.directory.handlers.widening import orders_for, relays_of, wide_interest, widen
+from activebroker.directory.model.channels import Channel, Derived
+from activebroker.directory.model.derivation import Next
+from activebroker.directory.model.graph import Graph
+from activebroker.directory.model.roles import Sink
+from activebroker.directory.pipelines.splices import UNDECIDED, Splices
+from activebroker.directory.recovery import stale_predicates, stretches
+from activebroker.directory.recovery.checkpoint_store import CheckpointStore
+from activebroker.directory.recovery.stopped_filters import stopped_below
+from activebroker.directory.recovery.teardown import Teardown
+from activebroker.filters import Envelope
+from activebroker.matching import EVERYTHING, Interest
+from activebroker.protocol.orders import KeepStage, ReportSent
+from activebroker.protocol.specs import UNPLACED, Offsets
+
+
+@dataclass(slots=True)
+class Cutover:
+    """`pause` is followed by `give_up`, or by `commit` and, once that is stored, `resume`."""
+
+    context: Context
+    wiring: Wiring
+    teardown: Teardown
+    checkpoints: CheckpointStore
+    upgrades: StoppedUpgrades
+    splices: Splices = field(init=False)
+    _changes: dict[Derived, Next] = field(default_factory=dict)  # parents first
+    _inserted: dict[Derived, str] = field(default_factory=dict)  # each with its node
+    _restarts: dict[Derived, str] = field(default_factory=dict)  # likewise, parents first
+    _interests: stale_predicates.Applied = field(default_factory=dict)
+    _was_sequenced: list[Derived] = field(default_factory=list)
+    _closings: Calls = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.splices = Splices(self.context, self.wiring)
+
+    def insert(self, step: Derived, envelope: Envelope) -> None:
+        """Take a new step that forwards all events, and has no stage; it gets this code."""
+        graph = self.context.graph
+        self._inserted[step] = step.node
+        stage = graph.place(step, UNPLACED)
+        inlet = step.parent.inlets[stage.id]
+        step.onward, inlet.interest = EVERYTHING, UNDECIDED
+        for outlet in step.parent.outlets.values() if step.parent in self._inserted else ():
+            graph.connect(step.parent, outlet, inlet)
+        graph.begin_change(step, envelope).is_joint = True
+
+    def pause(
+        self,
+        envelopes: Mapping[Derived, Envelope],
+        parents: Mapping[Derived, Channel],
+        removed: Collection[Derived],
+        patience: float,
+    ) -> Change[None]:
+        """Bring the filters to the cut, and make their new states. Raises ApplyFailed."""
+        graph, splices = self.context.graph, self.splices
+        splices.plan(parents, self._inserted, removed)
+        leaving = [each for splice in splices.all for each in splice.old]
+        members = {*envelopes, *parents, *leaving, *splices.anchors}
+        ordered = [e for e in graph.derived_downwards() if e in members or e in self._inserted]
+        for step in filter(members.__contains__, ordered):
+            if why := why_no_pause(self.context, step):
+                raise error_of(step, Failure(Cause.REFUSED, f"cannot change with others: {why}"))
+        tops = {splice.old_top: splice.new_top for splice in splices.all}
+        before = stale_predicates.interests(tops).items()
+        self._interests = {(tops[head], tops.get(e, e)): old for (head, e), old in before}
+        for step in ordered:
+            if step in self._inserted:
+                self._restarts[step] = self._inserted[step]
+                continue
+            change = graph.begin_change(step, envelopes.get(step, step.envelope))
+            change.is_joint, self._changes[step] = True, change
+            if step in envelopes or step in parents:
+                self._restarts[step] = next(iter(step.stages.values())).node
+            if step.onward != EVERYTHING:
+                step.onward, step.whole_after = EVERYTHING, None
+        until, widened = self.context.now + patience, {}
+        for step, change in self._changes.items():
+            wide = UNDECIDED if step in tops else wide_interest(graph, step, change.envelope)
+            widened[step] = yield from self._widen(step, wide, until)
+        until = self.context.now + patience
+        for step, change in self._changes.items():
+            yield from splices.retain(step)
+            yield from self._pause(step, change, widened[step], until)
+        coded = [e for e in self._restarts if e in envelopes or e in self._inserted]
+        yield Together([self._migrate(e, patience) for e in coded if not isinstance(e, Sink)])
+
+    def _widen(self, step: Derived, wide: Interest, until: float) -> Change[dict[int, Offsets]]:
+        graph, pushdown = self.context.graph, self.wiring.pushdown
+        widened = yield from widen(pushdown, step, relays_of(graph, step), wide, until)
+        if widened is None:
+            raise error_of(step, Failure(Cause.TIMEOUT, f"{STAYS}: a source of its events {LATE}"))
+        for each in will_count(graph, step):
+            yield from pushdown.widen(each)
+        return widened
+
+    def _pause(
+        self, step: Derived, change: Next, widened: dict[int, Offsets], until: float
+    ) -> Change[None]:
+        feeds = [(outlet, flows) for outlet, flows in self.context.graph.feeds(step) if flows]
+        sent = yield from Attempt[Offsets](
+            [(outlet.node, ReportSent(outlet.id, step.name)) for outlet, _ in feeds]
+        )
+        if None in sent:
+            raise error_of(step, Failure(Cause.PROCESS_LOST, f"{STAYS}: a source is lost"))
+        ((node, order),) = orders_for(step, change, feeds, [e or {} for e in sent], widened, ())
+        calls: Calls = [(node, replace(order, pauses=True))]
+        (answer,) = yield from Attempt[bool | str](calls, max(0.0, until - self.context.now))
+        if answer is not True:
+            raise error_of(step, refusal(node, answer))
+        if step.recovery.unsaved:
+            raise error_of(step, Failure(Cause.REFUSED, f"{STAYS}: its state cannot be pickled"))
+
+    def _migrate(self, step: Derived, patience: float) -> Change[None]:
+        assert step.next is not None
+        node = self._restarts[step]
+        if failure := (yield from self.upgrades.migrate(step, step.next, node, patience)):
+            raise error_of(step, failure)
+
+    def give_up(self) -> Change[None]:
+        """Let the filters continue as they were."""
+        graph = self.context.graph
+        counting = [each for step in self._changes for each in will_count(graph, step)]
+        for step in (*self._changes, *self._inserted):
+            step.next = None
+        yield from self.splices.release()
+        for step in reversed(self._inserted):
+            for stage in list(step.stages):
+                graph.displace(step, stage)
+            del graph.channels[step.name]
+        yield from self._continue(self._changes)
+        for step in reversed(self._changes):
+            yield from self.wiring.pushdown.narrow(step)
+        for step in counting:
+            yield from self.wiring.pushdown.update(step)
+
+    def _continue(self, steps: Collection[Derived]) -> Change[None]:
+        yield from self.wiring.tidy(
+            (stage.node, KeepStage(stage.id, self._changes[step].id))
+            for step in steps
+            for stage in step.stages.values()
+        )
+
+    def commit(self) -> None:
+        """Change the topology and its records, in one step."""
+        context, graph = self.context, self.context.graph
+        self._was_sequenced = [e for e in graph.below(*self._restarts) if e.sequenced]
+        self._closings = self.splices.commit()
+        for step in self._restarts:
+            assert step.next is not None
+            step.recovery.fenced = max(step.recovery.fenced, *step.stages)
+            if step.next.envelope.tables != step.envelope.tables:
+                stretches.trim(context, step, everything=True)
+            self.checkpoints.replace_state(step, step.next)
+            step.whole_after = {}  # all its retained input was selected for any subscriber
+        for step in self._changes:
+            step.next = None
+        for step in self._restarts:
+            context.recorder.declare(step.whole.name)
+        stale_predicates.changed(context, self._interests)
+
+    def resume(self) -> Change[None]:
+        """Start the new versions, from the consumers upwards."""
+        pushdown = self.wiring.pushdown
+        yield from self.wiring.tidy(self._closings)
+        for step in self._was_sequenced:  # one that counts has to be sent the same events again
+            if not (step.sequenced or step.closed or step in self._restarts):
+                step.onward, step.whole_after = EVERYTHING, {}
+                yield from pushdown.want(step, step.interest)
+        for step in reversed(_downwards(self.context.graph, self._restarts)):
+            node, at, instead = self._restarts[step], step.at, step.placement.instead
+            lost = f"The filter of channel {step.name!r} was changed"
+            yield from self.teardown.recover(step, lost, prefers=node)
+            if [each.node for each in step.stages.values()] == [node] and not step.beside:
+                self.context.graph.relocate(step, at)
+                step.placement.instead = instead
+                self.context.recorder.update(step)
+        yield from self._continue([each for each in self._changes if each not in self._restarts])
+        for step in reversed(_downwards(self.context.graph, {*self._changes, *self._restarts})):
+            yield from pushdown.narrow(step)
+
+
+def why_no_pause(context: Context, step: Derived) -> str:
+    """Why a filter cannot take part in a cutover; empty if it can."""
+    if not step.recovers or step.placement.returning:
+        return "it runs at its suppliers. Change it in a revision of its own, or move it first"
+    if step.stopped or [each.node in context.members for each in step.stages.values()] != [True]:
+        return "it is stopped, or has no place. Repair it in a revision of its own"
+    for each in stopped_below(context.graph, step):
+        return f"{each.whole.name!r} below it is stopped. Repair that in a revision of its own"
+    return ""
+
+
+def _downwards(graph: Graph, steps: Collection[Derived]) -> list[Derived]:
+    return [each for each in graph.derived_downwards() if each in steps and not each.closed]
+
+
+def error_of(step: Derived, failure: Failure) -> ApplyFailed:
+    """The error of an apply that has failed at a step."""
+    text = f"{step.whole.name!r} {failure.text.removesuffix('.')}."
+    if LATE in text:
+        text += (
+            " Earlier events have to pass it and all steps below it first. If there is a backlog, "
+            "or a sink or a consumer that blocks, give a longer timeout, or close that one."
+        )
+    details = {**dict(failure.details), "channel": step.whole.name}
+    return ApplyFailed(text, cause=failure.cause, **details)

@@ -1,0 +1,115 @@
+"""The stored revisions of pipelines, and their steps as they are in the fabric."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from activebroker.core.decoding import decode
+from activebroker.core.encoding import encoded
+from activebroker.core.errors import Cause, DataUnavailable
+from activebroker.directory.engine.context import Context
+from activebroker.directory.handlers.sources import Sources
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.roles import Keeper, Log, Merger, PartialAggregator, Sink
+from activebroker.protocol.pipelines import (
+    FORMAT,
+    KEPT_REVISIONS,
+    REVISION,
+    Kind,
+    Revision,
+    Running,
+    Step,
+)
+from activebroker.protocol.specs import Partitioning
+
+_KINDS: dict[type[Derived], Kind] = {Log: "log", Sink: "sink", Keeper: "table"}
+
+
+class _Head(Struct):
+    format: int
+
+
+def history(context: Context, pipeline: str = "") -> list[Revision]:
+    """The revisions of a pipeline, or of all, oldest first. Raises DataUnavailable."""
+    records = context.records.of(REVISION, "")
+    names = (name for name in records if pipeline in ("", name.rpartition(" ")[0]))
+    return sorted((_read(records[name]) for name in names), key=lambda e: (e.pipeline, e.number))
+
+
+def latest(context: Context) -> dict[str, Revision]:
+    """The last revision of each pipeline."""
+    return {each.pipeline: each for each in history(context)}
+
+
+def store(context: Context, revision: Revision) -> None:
+    context.records.put(REVISION, "", f"{revision.pipeline} {revision.number}", encoded(revision))
+
+
+def expire(context: Context, pipeline: str) -> list[str]:
+    """Delete the oldest revisions of a pipeline. Returns the tables that only they have."""
+    expired = history(context, pipeline)[:-KEPT_REVISIONS]
+    for each in expired:
+        context.records.delete(REVISION, "", f"{pipeline} {each.number}")
+    needed = {table for each in history(context) for table in each.tables}
+    return sorted({table for each in expired for table in each.tables} - needed)
+
+
+def _read(value: bytes) -> Revision:
+    if (format := decode(value, type=_Head).format) > FORMAT:
+        raise DataUnavailable(
+            f"A pipeline's revision has format {format}, and this release of activebroker reads up "
+            f"to {FORMAT}. Install the release that wrote it, or a later one.",
+            cause=Cause.NEWER_FORMAT,
+        )
+    return decode(value, type=Revision)
+
+
+def running(
+    context: Context, sources: Sources, pipeline: str, names: Iterable[str]
+) -> dict[str, Running]:
+    """Those of the named steps that exist."""
+    others = (each for each in latest(context).values() if each.pipeline != pipeline)
+    owners = {step.name: f"pipeline {e.pipeline!r} has it" for e in others for step in e.steps}
+    found = {}
+    for name in names:
+        channel, source = context.graph.channels.get(name), sources.all.get(name)
+        if source is not None and not source.removed:
+            stored, parents = source.stored, (source.channel.name,)
+            step = Step(name, "source", parents, stored.type, stored.at, connector=stored.spec)
+            found[name] = Running(replace(step, keep=stored.keep), obstacle=owners.get(name, ""))
+        elif isinstance(channel, Derived) and not channel.closed:
+            why = owners.get(name, "")
+            if channel.definition.lease is not None or channel.envelope.author or channel.outer:
+                why = "it is not kept, or is another's"
+            found[name] = replace(_describe(channel), obstacle=why)
+        elif channel is not None and not channel.closed:
+            step = Step(name, "filter", (), channel.type)
+            found[name] = Running(step, obstacle="it is a channel with suppliers")
+    return found
+
+
+def _describe(channel: Derived) -> Running:
+    heads, first = channel.heads, channel.steps[0]
+    half = first if isinstance(first, PartialAggregator) and first is not channel else None
+    partitioning = None
+    if isinstance(channel, Merger):
+        brokers = tuple(dict.fromkeys(each.placement.asked for each in channel.branches))
+        partitioning = Partitioning(brokers, channel.part.groups, channel.part.ordered)
+    step = Step(
+        channel.name,
+        _KINDS.get(type(channel), "filter"),
+        tuple(each.parent_name for each in heads),
+        channel.type,
+        channel.placement.asked,
+        envelope=channel.envelope,
+        branches=tuple((each.parent_name, each.envelope) for each in channel.entry.branches),
+        partial=half and half.envelope,
+        partitioning=partitioning,
+        since={e.parent_name: e.definition.replay.start for e in heads if e.definition.replay},
+        log=channel.spec if isinstance(channel, Log) else None,
+        connector=channel.spec if isinstance(channel, Sink) else None,
+    )
+    return Running(step, channel.sequenced, half=half.name if half else "")

@@ -1,0 +1,284 @@
+"""A stand-in for the fabric, which records the steps that a pipeline's function asks for."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from os import PathLike
+from typing import TYPE_CHECKING, Any, NoReturn, cast
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import InvalidArgument, NameTaken, check_text
+from activebroker.core.names import fitted
+from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER
+from activebroker.events import EventType, describe, type_of
+from activebroker.fabric import connectors
+from activebroker.fabric.channel import Channel
+from activebroker.fabric.loaded_table import SourcedTable, load_table
+from activebroker.fabric.requests.derivation import Packed, Wanted
+from activebroker.fabric.requests.since import starts
+from activebroker.fabric.session.membership import Described, Membership
+from activebroker.fabric.stream_join import derive_from
+from activebroker.fabric.table_handle import Key, TableHandle
+from activebroker.filters.shipping.system_envelopes import pack_sink
+from activebroker.filters.shipping.unsaved_state import warn_of_unsaved_state
+from activebroker.filters.tables.table import references_in
+from activebroker.io.connector import Connector
+from activebroker.io.url import identity
+from activebroker.protocol.pipelines import ANYWHERE, Step
+from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import BY_SUPPLIER, DIRECT, Ordering
+from activebroker.runtime.connectors import factory
+
+if TYPE_CHECKING:
+    from activebroker.fabric.fabric import Fabric
+
+UNNAMED = "unnamed step "  # and a number, until the step is matched with the last revision
+_OF_CHANNELS = {"derive", "derive_each", "map", "flat_map", "map_batches", "table", "log"}
+_OF_CHANNELS |= {
+    "add_source",
+    "add_sink",
+    "name",
+    "type",
+    "extraction",
+    "parent",
+    "routing",
+    "order",
+}
+
+
+@dataclass(slots=True)
+class Recorded:
+    """A step, with what only the process that has recorded it has."""
+
+    step: Step
+    packed: Packed | None = None
+    inputs: tuple[EventType, ...] = ()  # the types of its parents
+    connector: Connector | None = None
+
+
+@dataclass(slots=True)
+class Recording:
+    """All that a pipeline's function has asked for."""
+
+    pipeline: str
+    steps: list[Recorded] = field(default_factory=list)  # parents first
+    roots: dict[str, dict[str, Any]] = field(default_factory=dict)  # the arguments to open each
+    tables: dict[str, SourcedTable] = field(default_factory=dict)
+
+
+def _refuse(call: str) -> NoReturn:
+    raise InvalidArgument(
+        f"A pipeline cannot use {call}. Its function only declares channels, filters, tables, "
+        "logs, sources and sinks, which are created after it has returned. Call that after "
+        "`apply`, on the real fabric."
+    )
+
+
+class RecordingFabric:
+    """What a pipeline's function gets. It is also the membership of the recorded channels."""
+
+    lease = None  # all is kept
+
+    def __init__(self, fabric: Fabric, pipeline: str) -> None:
+        self.recording = Recording(pipeline)
+        self._fabric, self._real = fabric, fabric._membership
+        self._channels: dict[str, Channel] = {}
+        self.signing_key, self.register = self._real.signing_key, self._real.register
+        self.node = self._real.node
+        # Without a broker, sources and sinks run in this process.
+        self.is_alone = not self._real.address and not any(
+            each["broker"] for each in fabric.status()["members"]
+        )
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        _refuse(f"fabric.{name}")
+
+    def channel(
+        self,
+        name: str,
+        type: object = None,
+        *,
+        routing: str | None = None,
+        order: Ordering | None = None,
+    ) -> Channel:
+        """See `Fabric.channel`."""
+        check_text(name, "name")
+        if name not in self._channels:
+            self.recording.roots[name] = {"type": type, "routing": routing, "order": order}
+            events = self._fabric.channel(name).type if type is None else type_of(type)
+            self._channels[name] = self._channel(name, events, None)
+        return self._channels[name]
+
+    def derive(self, parents: Sequence[Channel], filter: object, **options: Any) -> Channel:
+        """See `Fabric.derive`."""
+        options.pop("keep", None)
+        if unnamed := [each for each in parents if getattr(each, "name", "").startswith(UNNAMED)]:
+            raise InvalidArgument(
+                f"The parents of a join need names: give name= to the step below "
+                f"{unnamed[0].parent!r}."
+            )
+        given = {"at": ANYWHERE, "name": None, "since": None, "groups": None, "ordered": True}
+        return derive_from(cast("Membership", self), parents, filter, lease=None, **given | options)
+
+    def table(self, source: object, /, key: Key, **options: Any) -> TableHandle:
+        """See `Fabric.table`."""
+        self.take_tables(table := load_table(source, key, **options))
+        return table
+
+    def take_tables(self, filter: object) -> None:
+        """Note the tables of files and URLs that a filter reads, before it is packed."""
+        for reference in references_in(filter):
+            if isinstance(table := reference._original, SourcedTable):
+                table._enter_pipeline()
+                reference.name, reference.ref = table.name, replace(reference.ref, name=table.name)
+                self.recording.tables[table.name] = table
+
+    def add(self, recorded: Recorded) -> None:
+        step = recorded.step
+        check_text(step.name, "name")
+        if step.at == SPARK or (step.at == CONSUMER and self._real.address):
+            raise InvalidArgument(
+                f"A step of a pipeline outlives this process, so it cannot run at {step.at!r}: "
+                "name a broker, or leave out at=."
+            )
+        if step.name in self._channels or any(
+            e.step.name == step.name for e in self.recording.steps
+        ):
+            raise NameTaken(f"The pipeline has the name {step.name!r} twice: change one.")
+        self.recording.steps.append(recorded)
+
+    def add_channel(self, recorded: Recorded, type: EventType) -> Channel:
+        self.add(recorded)
+        name, parents = recorded.step.name, recorded.step.parents
+        self.register(type)
+        self._channels[name] = self._channel(name, type, parents[0])
+        return self._channels[name]
+
+    def derive_channel(self, body: Derive) -> Described:
+        """Record a log or a table."""
+        if body.channel.startswith(UNNAMED) and UNNAMED in (name := body.name or ""):
+            raise InvalidArgument("A log or a table of a step without a name needs name=.")
+        name, type = body.name or "", self._channels[body.channel].type
+        at = ANYWHERE if body.at in ("", SUPPLIER) else body.at
+        step = Step(name, "log" if body.log else "table", (body.channel,), describe(type), at)
+        step = replace(step, envelope=body.envelope, since=body.since, log=body.log)
+        self.add_channel(Recorded(step), type)
+        return Described(name, type, body.channel, DIRECT, BY_SUPPLIER, None, False, None)
+
+    def _channel(self, name: str, type: EventType, parent: str | None) -> Channel:
+        return RecordedChannel(cast("Membership", self), name, type, parent, DIRECT, BY_SUPPLIER)
+
+
+class RecordedChannel(Channel):
+    """A channel of a pipeline that is being recorded."""
+
+    def __getattribute__(self, name: str) -> Any:
+        if name not in _OF_CHANNELS and not name.startswith("_") and hasattr(Channel, name):
+            _refuse(f"channel.{name}")
+        return super().__getattribute__(name)
+
+    @property
+    def _recorder(self) -> RecordingFabric:
+        return cast("RecordingFabric", self._membership)
+
+    def derive(self, filter: object, **options: Any) -> Channel:
+        return cast("Channel", super().derive(filter, **{"at": ANYWHERE} | options))  # type: ignore[call-overload]
+
+    def derive_each(self, filters: Mapping[str, object], **options: Any) -> Channel:
+        self._recorder.take_tables(filters)
+        return super().derive_each(filters, **{"at": ANYWHERE} | options | {"keep": True})
+
+    def log(self, path: str | PathLike[str], **options: Any) -> Channel:
+        return self._recorder.channel(super().log(path, **options).name)
+
+    def _derive(self, filter: object, wanted: Wanted, others: Sequence[Channel] = ()) -> Channel:
+        self._recorder.take_tables(filter)
+        # Its name is no part of a partial aggregation's identity, as that of a kept channel is not.
+        name = wanted.name or f"{UNNAMED}{len(self._recorder.recording.steps)}"
+        return super()._derive(filter, wanted._replace(name=name, lease=None), others)
+
+    def _deploy(self, packed: Packed, wanted: Wanted) -> Channel:
+        recorder = self._recorder
+        if not isinstance(wanted.at, str):
+            raise InvalidArgument(
+                f"A pipeline cannot start a {type(wanted.at).__name__}. Leave out at=, apply, and "
+                "move the step there: later revisions leave it where it is."
+            )
+        name = wanted.name or f"{UNNAMED}{len(recorder.recording.steps)}"
+        parents = tuple(dict(packed.branches)) or (self.name,)
+        step = Step(
+            name,
+            "filter",
+            parents,
+            describe(packed.output),
+            wanted.at,
+            not name.startswith(UNNAMED),
+            packed.envelope,
+            packed.branches,
+            packed.partial and packed.partial.envelope,
+            wanted.partitioning,
+            starts(wanted.since),
+        )
+        warn_of_unsaved_state(packed.filter, packed.envelope)
+        inputs = tuple(recorder.channel(each).type for each in parents)
+        channel = recorder.add_channel(Recorded(step, packed, inputs), packed.output)
+        channel.extraction = packed.extraction
+        return channel
+
+    def add_source(
+        self, source: Any, /, *, paused: bool = False, keep: bool = False, **options: Any
+    ) -> Any:
+        if self.parent is not None:
+            raise InvalidArgument("A derived channel has no sources: add it to a channel above.")
+        recorded = self._connector("source", f"{self.name}.from", source, **options)
+        recorded.step = replace(recorded.step, paused=paused, keep=keep)
+        self._recorder.add(recorded)
+        return _RecordedConnector(recorded.step.name)
+
+    def add_sink(self, sink: Any, /, **options: Any) -> Any:
+        recorder = self._recorder
+        recorded = self._connector("sink", f"{recorder.recording.pipeline}.to", sink, **options)
+        assert recorded.connector is not None
+        paced = connectors.is_paced(recorded.connector)
+        envelope = pack_sink(self.type, key=recorder.signing_key, paced=paced)
+        recorded.step = replace(recorded.step, envelope=envelope)
+        recorder.add(recorded)
+        return _RecordedConnector(recorded.step.name)
+
+    def _connector(
+        self,
+        kind: Any,
+        stem: str,
+        given: Any,
+        /,
+        at: str | None = None,
+        name: str | None = None,
+        **options: Any,
+    ) -> Recorded:
+        """Without a name, it is known by its URL, wherever it runs and whatever is above it."""
+        recorder = self._recorder
+        place = at or (None if recorder.is_alone else ANYWHERE)
+        connector, url = connectors.connector_of(given, options, place, kind)
+        digest = hashlib.sha256(ascii(identity(url or connector.url)).encode()).hexdigest()
+        own = fitted(f"{stem}-{connector.url.scheme}-{digest[:8]}")
+        if name is None and any(each.step.name == own for each in recorder.recording.steps):
+            raise NameTaken(f"The pipeline has two {kind}s of {connector.url}: give each a name.")
+        type = self.type if kind == "source" else None
+        spec = factory.describe(name or own, connector, url, place is None, type)
+        step = Step(spec.name, kind, (self.name,), describe(self.type), at or ANYWHERE)
+        return Recorded(replace(step, connector=spec), connector=connector)
+
+
+@dataclass(frozen=True, slots=True)
+class _RecordedConnector:
+    name: str
+
+    def __getattr__(self, call: str) -> NoReturn:
+        if call.startswith("_"):
+            raise AttributeError(call)
+        _refuse(f"{call} of a source or a sink")

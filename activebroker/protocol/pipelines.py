@@ -1,0 +1,95 @@
+"""Pipelines: their steps and revisions, which are also the values of records.
+
+Fields may be added, with defaults; see docs/internals/stored-formats.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from activebroker.events import TypeDescription
+from activebroker.filters import Envelope
+from activebroker.protocol.specs import ConnectorSpec, LogSpec, Partitioning, Since
+
+FORMAT = 1
+REVISION = "revision"  # the kind of the records, which belong to no channel
+KEPT_REVISIONS = 10  # of each pipeline
+ANYWHERE = "any broker"  # the place of a step that names none
+
+Kind = Literal["filter", "table", "log", "sink", "source"]
+
+
+class Step(msgspec.Struct, frozen=True):
+    """A part of a pipeline. The parent of a source is the channel that it feeds."""
+
+    name: str
+    kind: Kind
+    parents: tuple[str, ...]
+    type: TypeDescription  # of its events
+    at: str = ANYWHERE
+    named: bool = True  # by the user
+    envelope: Envelope | None = None  # None for a source
+    branches: tuple[tuple[str, Envelope], ...] = ()  # this and the next four as in `Derive`
+    partial: Envelope | None = None
+    partitioning: Partitioning | None = None
+    since: dict[str, Since] = {}
+    log: LogSpec | None = None
+    connector: ConnectorSpec | None = None
+    paused: bool = False  # this and the next as in `AddSource`
+    keep: bool = False
+    stands_in: bool = False  # it forwards all events, and continues the count of a removed step
+
+
+class Revision(msgspec.Struct, frozen=True):
+    """A pipeline as it was applied."""
+
+    pipeline: str
+    number: int
+    steps: tuple[Step, ...] = ()  # parents first
+    tables: tuple[str, ...] = ()  # those of files and URLs
+    summary: str = ""
+    time: float = 0.0
+    token: str = ""  # of the request, which may be repeated
+    owner: str = ""  # the process that has applied it
+    # Until all is in place: the sources that have yet to be removed, and why it has failed.
+    finished: bool = False
+    retired: tuple[str, ...] = ()
+    error: str = ""
+    format: int = FORMAT
+
+    def with_envelopes(self, renew: Callable[[Envelope], Envelope]) -> Revision:
+        """The same revision, with a function applied to each envelope."""
+        steps = (
+            replace(
+                step,
+                envelope=step.envelope and renew(step.envelope),
+                partial=step.partial and renew(step.partial),
+                branches=tuple((parent, renew(each)) for parent, each in step.branches),
+            )
+            for step in self.steps
+        )
+        return replace(self, steps=tuple(steps))
+
+
+class Running(msgspec.Struct, frozen=True):
+    """A step as it is in the fabric."""
+
+    step: Step
+    sequenced: bool = False  # see `Derived.sequenced`
+    dormant: bool = False  # see `FilterInfo`
+    half: str = ""  # the channel of `step.partial`
+    obstacle: str = ""  # why the pipeline that asks cannot have it
+
+
+class PipelineInfo(msgspec.Struct, frozen=True):
+    """A pipeline's revisions without their steps, oldest first; the last revision and the one that
+    was asked for; and those of their steps, and of the named ones, that exist."""
+
+    history: tuple[Revision, ...] = ()
+    last: Revision | None = None
+    asked: Revision | None = None
+    running: dict[str, Running] = {}

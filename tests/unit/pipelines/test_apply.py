@@ -1,0 +1,317 @@
+"""A pipeline is applied, changed and rolled back as one thing, while events flow."""
+
+import threading
+import time
+from collections import Counter
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+
+import pytest
+
+import activebroker as ab
+from activebroker.core.errors import ApplyFailed, InvalidArgument, NameTaken
+from activebroker.windows import Aggregate, Count, Sum, Tumbling
+
+
+class Numbering(ab.KeyedFilter):
+    key = "card"
+
+    def __init__(self):
+        self.count = 0
+
+    def enqueue(self, event):
+        self.count += 1
+        self.forward(event.content | {"count": self.count})
+
+
+class Broken(Numbering):
+    def __init__(self):
+        import os
+
+        if os.environ.get("BREAKS"):
+            raise RuntimeError("no model")
+        super().__init__()
+
+
+def shop(version=1, middle=None, last=Numbering, places=("atlanta", "dallas")):
+    def shop(fabric):
+        steps = fabric.channel("orders", ab.Json).map(
+            lambda e: e | {"first": version}, name="first", at=places[0]
+        )
+        steps = steps.map(lambda e: e | {"second": version}, name="second", at=places[1])
+        steps = middle(steps) if middle else steps
+        steps.derive(last, name="counted")
+
+    return shop
+
+
+def marked(steps):
+    return steps.map(lambda e: e | {"marked": True}, name="middle")
+
+
+def doubled(steps):
+    return steps.flat_map(lambda e: [e, e | {"copy": True}], name="middle")
+
+
+@pytest.fixture(params=["in memory", "durable"])
+def fabric(request, tmp_path):
+    with ab.Fabric(
+        ["atlanta", "dallas"], data=tmp_path if request.param == "durable" else None
+    ) as f:
+        f.apply = partial(f.apply, timeout=10)
+        yield f
+
+
+@contextmanager
+def flowing(fabric, channel="counted"):
+    """Publish orders throughout the block, and check that each key's count has no gap."""
+    got, stop, sent = [], threading.Event(), []
+
+    def publish():
+        with fabric.channel("orders").supplier("till") as till:
+            while not stop.wait(0.002):
+                till.publish({"n": len(sent), "card": len(sent) % 3})
+                sent.append(None)
+
+    def settle():
+        count, until = len(sent) + 5, time.monotonic() + 20
+        while not (got and got[-1]["n"] >= (len(sent) - 1 if stop.is_set() else count)):
+            assert time.monotonic() < until
+            time.sleep(0.01)
+
+    with fabric.channel(channel).subscribe(lambda event: got.append(event.content)):
+        thread = threading.Thread(target=publish)
+        thread.start()
+        try:
+            settle()
+            yield got, settle
+            settle()
+        finally:
+            stop.set()
+            thread.join()
+        settle()
+    assert [e["n"] for e in got if "copy" not in e] == list(range(len(sent)))
+    counts = Counter()
+    for each in got:
+        counts[each["card"]] += 1
+        assert each["count"] == counts[each["card"]]
+
+
+def runs(got, *fields):
+    """The values that some fields have had, in turn."""
+    values = [tuple(each.get(name) for name in fields) for each in got if "copy" not in each]
+    return [each for at, each in enumerate(values) if not at or values[at - 1] != each]
+
+
+def test_two_steps_change_at_one_event_and_are_rolled_back_with_the_present_state(fabric):
+    assert [e.action for e in fabric.apply(shop())] == ["added"] * 3
+    assert not fabric.apply(shop())
+    with flowing(fabric) as (got, settle):
+        assert [e.name for e in fabric.apply(shop(2), dry_run=True)] == ["first", "second"]
+        assert fabric.apply(shop(2)).revision == 2
+        settle()
+        assert fabric.rollback("shop").revision == 3
+    assert runs(got, "first", "second") == [(1, 1), (2, 2), (1, 1)]
+    assert not fabric.apply(shop())
+    summaries = [each["summary"] for each in fabric.pipelines()]
+    assert summaries == ["3 added", "2 changed", "back to 1: 2 changed"]
+
+
+@pytest.mark.parametrize("middle", [marked, doubled])
+def test_a_step_comes_and_goes_above_a_state(fabric, middle):
+    fabric.apply(shop())
+    with flowing(fabric) as (got, settle):
+        for version, inserted in enumerate([middle, None, middle, None], 2):
+            fabric.apply(shop(version, inserted))
+            assert not fabric.apply(shop(version, inserted))
+            settle()
+    assert runs(got, "first", "second") == [(n, n) for n in range(1, 6)]
+    added = {e["first"] for e in got if e.get("marked") or e.get("copy")}
+    assert added == {2, 4}
+    assert all(("marked" in e) == (e["first"] in added) for e in got) or middle is doubled
+
+
+def test_a_first_step_is_inserted_and_removed(fabric):
+    def pipeline(has_first):
+        def shop(fabric):
+            orders = fabric.channel("orders", ab.Json)
+            (marked(orders) if has_first else orders).derive(Numbering, name="counted")
+
+        return shop
+
+    fabric.apply(pipeline(False))
+    with flowing(fabric) as (got, settle):
+        fabric.apply(pipeline(True))
+        settle()
+        fabric.rollback("shop")
+    assert runs(got, "marked") == [(None,), (True,), (None,)]
+    assert [e["name"] for e in fabric.status()["channels"] if not e["closed"]] == [
+        "orders",
+        "counted",
+    ]
+
+
+def test_a_revision_that_does_not_load_changes_nothing(fabric, monkeypatch):
+    def breaks(fabric):
+        shop(2, marked, Broken)(fabric)
+        monkeypatch.setenv("BREAKS", "1")
+
+    fabric.apply(shop())
+    with flowing(fabric) as (got, _), pytest.raises(ApplyFailed, match="no model"):
+        fabric.apply(breaks, name="shop")
+    assert runs(got, "first", "second", "marked") == [(1, 1, None)]
+    assert len(fabric.pipelines()) == 1
+
+
+def test_key_groups_change_with_the_step_above(fabric):
+    def pipeline(version):
+        class Marking(Numbering):
+            def enqueue(self, event):
+                super().enqueue(event.replace(event.content | {"second": version}))
+
+        def shop(fabric):
+            first = fabric.channel("orders", ab.Json).map(lambda e: e | {"first": version})
+            first.derive(Marking, name="counted", at=["atlanta", "dallas"], groups=2)
+
+        return shop
+
+    fabric.apply(pipeline(1))
+    with flowing(fabric) as (got, _):
+        assert [e.name for e in fabric.apply(pipeline(2))] == ["shop.lambda", "counted"]
+    assert runs(got, "first", "second") == [(1, 1), (2, 2)]
+
+
+def test_a_step_moves_when_the_pipeline_names_another_place(fabric):
+    fabric.apply(shop())
+    with flowing(fabric):
+        (change,) = fabric.apply(shop(places=("dallas", "dallas")))
+    assert (change.action, change.name) == ("moved", "first")
+    assert next(e["at"] for e in fabric.status()["channels"] if e["name"] == "first") == "dallas"
+
+
+@dataclass(frozen=True)
+class Order:
+    at: float
+    card: str
+    cents: int
+
+
+def totals(path, has_window=True, least=0):
+    def totals(fabric):
+        orders = fabric.channel("orders", Order).derive(lambda o: o.cents > least)
+        if has_window:
+            hourly = Aggregate(Tumbling(3600), key="card", time="at", n=Count(), cents=Sum("cents"))
+            orders.derive(hourly, name="hourly").add_sink(path)
+
+    return totals
+
+
+def test_a_removed_window_needs_prune_and_writes_no_partial_result(fabric, tmp_path):
+    path = tmp_path / "hours.jsonl"
+    fabric.apply(totals(path))
+    with fabric.channel("orders").supplier() as till:
+        for at in (10, 20, 3700):
+            till.publish(Order(at, "a", 5))
+        till.flush(acknowledged=True)
+        (change,) = fabric.apply(totals(path, least=1), dry_run=True)
+        assert change.predicates == ("cents > 0", "cents > 1")
+        with pytest.raises(ApplyFailed, match=r"(?s)hourly.*open windows.*prune"):
+            fabric.apply(totals(path, False))
+        assert len(fabric.apply(totals(path, False), prune=True).steps) == 2
+    (line,) = path.read_text().splitlines()
+    assert '"n":2' in line
+
+
+def test_rows_of_a_file_change_with_their_code_and_are_rolled_back(fabric, tmp_path):
+    def pipeline(folder, rate, scale):
+        (tmp_path / folder).mkdir()
+        (path := tmp_path / folder / "rates.csv").write_text(
+            f"card,rate\n0,{rate}\n1,{rate}\n2,{rate}\n"
+        )
+
+        def shop(fabric):
+            rates = fabric.table(path, key="card")
+            taxed = fabric.channel("orders", ab.Json).map(
+                lambda e: e | {"tax": rates[e["card"]].rate * scale, "scale": scale}
+            )
+            taxed.derive(Numbering, name="counted")
+
+        return shop
+
+    fabric.apply(pipeline("one", 0.25, 100))
+    assert not fabric.apply(pipeline("same", 0.25, 100))
+    with flowing(fabric) as (got, settle):
+        fabric.apply(pipeline("two", 25.0, 1))
+        settle()
+        fabric.rollback("shop")
+    assert runs(got, "tax", "scale") == [(25, 100), (25, 1), (25, 100)]
+
+
+def test_of_two_concurrent_applies_one_is_refused(fabric, monkeypatch):
+    fabric.apply(shop())
+    request, both, outcomes = fabric._membership.request, threading.Barrier(2), []
+
+    def together(body, *rest):
+        if type(body).__name__ == "ApplyPipeline":
+            both.wait(20)
+        return request(body, *rest)
+
+    def apply(version):
+        try:
+            outcomes.append(fabric.apply(shop(version)).summary)
+        except ApplyFailed as error:
+            outcomes.append(error.cause)
+
+    monkeypatch.setattr(fabric._membership, "request", together)
+    threads = [threading.Thread(target=apply, args=(version,)) for version in (2, 3)]
+    for each in threads:
+        each.start()
+    for each in threads:
+        each.join()
+    assert sorted(outcomes) == ["2 changed", "outdated"]
+
+
+def test_a_pipeline_without_brokers_reads_and_writes_files_and_resumes(tmp_path):
+    source, sink = tmp_path / "in.jsonl", tmp_path / "out.jsonl"
+
+    def copy(fabric):
+        orders = fabric.channel("orders", ab.Json)
+        orders.add_source(source, name="file", follow=False, keep=True)
+        orders.derive(Numbering).add_sink(sink)
+
+    for run in (1, 2):
+        with source.open("a") as file:
+            file.write('{"card": 7}\n')
+        with ab.Fabric(data=tmp_path / "data") as fabric:
+            assert bool(fabric.apply(copy)) == (run == 1)
+            fabric.connector("file").resume()
+            fabric.connector("file").wait(20)
+    assert sink.read_text() == '{"card":7,"count":1}\n{"card":7,"count":2}\n'
+
+
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda f: f.channel("x", ab.Json).supplier(), "cannot use channel.supplier"),
+        (lambda f: f.channel("x", ab.Json).subscribe(), "cannot use channel.subscribe"),
+        (lambda f: f.status(), "cannot use fabric.status"),
+        (lambda f: f.channel("x", ab.Json).add_source("a.jsonl").wait(), "cannot use wait"),
+    ],
+)
+def test_a_call_that_cannot_be_recorded_is_refused(call, message):
+    with ab.Fabric() as fabric:
+        with pytest.raises(InvalidArgument, match=message):
+            fabric.apply(call, name="wrong")
+        assert fabric.status()["channels"] == []
+
+
+def test_a_kept_channel_is_adopted_and_that_of_another_pipeline_is_not():
+    def own(fabric):
+        fabric.channel("orders", ab.Json).derive(Numbering, name="counted", at="atlanta", keep=True)
+
+    with ab.Fabric(["atlanta"]) as fabric:
+        own(fabric)
+        assert not fabric.apply(own)
+        with pytest.raises(NameTaken, match="pipeline 'own' has it"):
+            fabric.apply(own, name="other")
