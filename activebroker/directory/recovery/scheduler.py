@@ -376,9 +376,13 @@ class RecoveryScheduler:
             else:
                 branches = made.branches if isinstance(made, Derived) else ()
                 branch = next((each for each in branches if outlet.id in each.outlets), None)
-                above = (branch or graph.relay_at(outlet) or made.parent).name
+                source = branch or graph.relay_at(outlet) or made.parent
+                above, last = source.name, None if isinstance(source, Root) else source.checkpoint
                 prefix = branch.prefix if branch else ""
                 names = [prefix + each for each in self._records.get(above, Record()).stuck]
+                # A filter that restarts sends the output that it has saved, without any input.
+                saved = last.saved if last is not None else ()
+                names += [e.supplier for e in saved if e.upto > inputs.get(e.supplier, NOWHERE)]
                 # A log has no record. A filter that starts in its past has had events at once.
                 if isinstance(made, Derived) and made.definition.replay and not inputs:
                     names = [*suppliers_of(made), *made.root.absent, *made.root.former][:1]

@@ -478,6 +478,8 @@ def _can_go_on(stage: Stage) -> bool:
         return not waits and (stage.state is not StageState.ENDED or bool(stage.inbox))
     if stage.state is not StageState.IDLE or not stage.outlet.ready or stage.checkpointer.holds:
         return False
+    if stage.changer.is_paused:
+        return False
     if stage.termination.is_halted:
         return not stage.termination.is_reported
     if stage.tables.lacks_versions:
