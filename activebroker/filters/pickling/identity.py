@@ -151,6 +151,8 @@ class _Portable(_Canonical):
 
     def reducer_override(self, value: Any) -> Any:
         reduced = super().reducer_override(value)
+        if type(value) is ModuleType and reduced is NotImplemented:
+            reduced = internals._module_reduce(value)
         if not isinstance(reduced, tuple):
             return reduced
         make, arguments, *rest = reduced
@@ -164,7 +166,9 @@ class _Portable(_Canonical):
 
 
 def _without_origin(value: Any) -> Any:
-    """The namespace of a module or a class, without what says where that is from."""
+    """Part of a module's or a class's pickle, without what says where that is from."""
+    if type(value) is tuple:
+        return tuple(map(_without_origin, value))
     return {k: v for k, v in value.items() if k not in _ORIGIN} if type(value) is dict else value
 
 

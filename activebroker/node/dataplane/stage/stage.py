@@ -195,7 +195,7 @@ class Stage(Assembly):
         inbox, outlet, operator = self.inbox, self.outlet, self.operator
         if not self.scheduler.allows(Task.EVENTS):
             return None
-        if self.order.due:
+        if self.order.due and self.spec.successor is None:  # whose output would reach nobody
             return self._work(takes=False) if outlet.ready and self._may_run() else None
         while (change := self.changer.start(beside)) is None and self._next():
             if self.changer.is_paused or not (outlet.ready or self.calls.is_under_way):
