@@ -334,9 +334,9 @@ def provide(membership: Membership, spec: ConnectorSpec, connector: Connector) -
         factory.OWN.setdefault(_key(membership, spec.name), connector)
 
 
-def adopt(membership: Membership, step: Step, waits: bool) -> str:
-    """Let a pipeline's connector end with an embedded fabric. If this `waits` for its first
-    attempt, it returns why that has failed."""
+def adopt(membership: Membership, step: Step) -> str:
+    """Let a pipeline's connector end with an embedded fabric, and a failed source try again.
+    Returns why its first attempt has failed, if it has."""
     name, channel, is_embedded = step.name, step.parents[0], membership.address is None
     handle: SourceHandle | SinkHandle
     if step.kind == "sink":
@@ -351,7 +351,9 @@ def adopt(membership: Membership, step: Step, waits: bool) -> str:
             adding = AddSource(channel, step.connector, step.type, membership.node)
             membership.request(replace(adding, paused=step.paused, keep=step.keep))
             membership.objects.remember_connector(name, _SourceRelease(handle))
-    failed = handle._started() if waits else None
+        if handle._status().state == "failed":
+            handle._change(paused=False)
+    failed = handle._started()
     return "" if failed is None else failed.error
 
 

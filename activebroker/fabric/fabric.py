@@ -271,7 +271,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         prune: bool = False,
         timeout: float = 30.0,
     ) -> Changes:
-        """Apply an earlier revision of a pipeline again, by default the one before the last.
+        """Apply an earlier revision of a pipeline again, by default the last one that worked.
 
         The steps get that code, and keep their present states. The result is a new revision. The
         other arguments and the errors are those of `apply`.
@@ -283,8 +283,8 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
     def pipelines(self) -> list[dict[str, Any]]:
         """Return the last ten revisions of each pipeline as plain data, oldest first.
 
-        Each has its `pipeline`, a `number`, a `time` in seconds since 1970, and a `summary`. Unless
-        it is `finished`, it may have an `error`.
+        Each has its `pipeline`, a `number`, a `time` in seconds since 1970, and a `summary`. It is
+        `finished` when all its steps are in place; an `error` says which has failed to start.
         """
         from activebroker.fabric.pipelines import application
 

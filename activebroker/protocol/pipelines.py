@@ -55,10 +55,9 @@ class Revision(msgspec.Struct, frozen=True):
     time: float = 0.0
     token: str = ""  # of the request, which may be repeated
     owner: str = ""  # the process that has applied it
-    # Until all is in place: the sources that have yet to be removed, and why it has failed.
-    finished: bool = False
-    retired: tuple[str, ...] = ()
-    error: str = ""
+    finished: bool = False  # all its steps are in place
+    retired: tuple[str, ...] = ()  # until then, the sources that have yet to be removed
+    error: str = ""  # why a step could not be added, or a source or a sink has failed to start
     format: int = FORMAT
 
     def with_envelopes(self, renew: Callable[[Envelope], Envelope]) -> Revision:

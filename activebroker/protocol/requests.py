@@ -282,7 +282,8 @@ class ReadPipeline(Request, frozen=True):
 
 class ApplyPipeline(Request, frozen=True):
     """Make the fabric equal to the next revision of a pipeline. Steps of the last one that it lacks
-    are removed, and steps that the fabric lacks are added."""
+    are removed, and steps that the fabric lacks are added. Of a revision that is `finished`
+    already, only the `error` is taken."""
 
     revision: Revision
     node: str

@@ -76,7 +76,8 @@ def rollback(
     address: Address,
     pipeline: Annotated[str, typer.Argument(help="The pipeline's name.")],
     to: Annotated[
-        int | None, typer.Option(metavar="REVISION", help="By default the one before the last.")
+        int | None,
+        typer.Option(metavar="REVISION", help="By default the last earlier one that worked."),
     ] = None,
     dry_run: DryRun = False,
     prune: Prune = False,
@@ -109,7 +110,7 @@ def pipelines(
     table = Table("pipeline", "revision", "applied", "changes", box=None, pad_edge=False)
     for each in found:
         applied = f"{datetime.fromtimestamp(each['time']).astimezone():%Y-%m-%d %H:%M:%S}"
-        state = "" if each["finished"] else f"; incomplete. {each['error']}"
+        state = f"; {each['error'] or 'incomplete'}" * bool(each["error"] or not each["finished"])
         cells = each["pipeline"], str(each["number"]), applied, each["summary"] + state
         table.add_row(*map(plain, cells))
     console().print(table if found else "There are no pipelines.")

@@ -116,8 +116,10 @@ class Applier:
         """Raises ApplyFailed, and the errors of the requests that it stands for."""
         new, context = body.revision, self.context
         history = revisions.history(context, new.pipeline)
-        if any(each.token == new.token for each in history):
-            return  # the answer to this request was lost
+        for each in (each for each in history if each.token == new.token):
+            if new.finished and each.finished:
+                revisions.store(context, replace(each, error=new.error))
+            return  # it only reports how its connectors have fared, or its answer was lost
         last = history[-1] if history else Revision(new.pipeline, 0)
         if new.number != last.number + 1:
             text = f"Another process has applied revision {last.number} meanwhile. Apply again."

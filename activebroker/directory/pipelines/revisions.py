@@ -49,8 +49,11 @@ def store(context: Context, revision: Revision) -> None:
 
 
 def expire(context: Context, pipeline: str) -> list[str]:
-    """Delete the oldest revisions of a pipeline. Returns the tables that only they have."""
-    expired = history(context, pipeline)[:-KEPT_REVISIONS]
+    """Delete the oldest revisions of a pipeline, but not the last that has worked. Returns the
+    tables that only they have."""
+    known = history(context, pipeline)
+    good = [each for each in known if each.finished and not each.error][-1:]
+    expired = [each for each in known[:-KEPT_REVISIONS] if each not in good]
     for each in expired:
         context.records.delete(REVISION, "", f"{pipeline} {each.number}")
     needed = {table for each in history(context) for table in each.tables}

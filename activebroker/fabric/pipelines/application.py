@@ -65,8 +65,16 @@ def apply(
     changes, request = Comparison(membership, name, steps, info, timeout).result(list(tables))
     if dry_run:
         return changes
+    if changes and not (steps or prune):
+        raise ApplyFailed(
+            f"The function of pipeline {name!r} declares no step. To remove all its steps, give "
+            "prune=True, or --prune.",
+            cause=Cause.REFUSED,
+        )
     _check_drops(changes, prune)
-    changed = _with_inputs(fabric, recorder, lambda: _submit(membership, request, steps, changes))
+    changed = _with_inputs(
+        fabric, recorder, lambda: _submit(membership, request, steps, changes, info)
+    )
     rows = (StepChange("changed", "table", each, "new rows") for each in changed)
     return replace(changes, steps=(*changes.steps, *rows))
 
@@ -79,18 +87,17 @@ def rollback(
         known = [each.pipeline for each in _read(membership, "", timeout).history]
         raise InvalidArgument(f"There is no pipeline {name!r}.{suggestion(name, known)}")
     numbers = [each.number for each in history]
-    info = _read(membership, name, timeout, revision=numbers[-1] - 1 if to is None else to)
+    good = [each.number for each in history[:-1] if each.finished and not each.error]
+    info = _read(membership, name, timeout, revision=max(good, default=0) if to is None else to)
     if (earlier := info.asked) is None:
-        wanted = "no earlier revision" if to is None else f"no revision {to!r}"
-        raise InvalidArgument(
-            f"Pipeline {name!r} has {wanted}; it has {numbers[0]} to {numbers[-1]}."
-        )
+        wanted = "no earlier revision that has worked" if to is None else f"no revision {to!r}"
+        raise InvalidArgument(f"Pipeline {name!r} has {wanted}; it has {numbers}.")
     steps = _as_written(earlier)
     comparison = Comparison(membership, name, steps, info, timeout)
     changes, request = comparison.result(earlier.tables, f"back to {earlier.number}: ")
     if not dry_run:
         _check_drops(changes, prune)
-        _submit(membership, request, steps, changes)
+        _submit(membership, request, steps, changes, info)
     return changes
 
 
@@ -126,7 +133,7 @@ def _check_drops(changes: Changes, prune: bool) -> None:
         raise ApplyFailed(
             f"Pipeline {changes.pipeline!r} stays as it was, since this would drop data:\n"
             + "".join(f"{each}\n" for each in dropping)
-            + "To do that, give prune=True, or --prune.",
+            + "In Python, that is prune=True.",
             cause=Cause.REFUSED,
             channel=dropping[0].name,
         )
@@ -161,7 +168,9 @@ def _submit(
     request: ApplyPipeline | None,
     steps: Sequence[Recorded],
     changes: Changes,
+    info: PipelineInfo,
 ) -> None:
+    revision = info.last if request is None else request.revision
     own = [each for each in steps if each.step.connector is not None]
     for each in own:
         if each.connector is not None and each.step.connector is not None:
@@ -178,12 +187,22 @@ def _submit(
                 raise
             text = f"Pipeline {changes.pipeline!r} stays as it was. {error}"
             raise ApplyFailed(text, cause=error.cause or Cause.REFUSED, **error.details) from error
-    new = {each.name for each in changes if each.action != "removed"}
     for step in (each.step for each in own):
-        if failure := connectors.adopt(membership, step, waits=step.name in new):
+        if failure := connectors.adopt(membership, step):
+            _report(
+                membership, revision, error := f"{step.kind} {step.name!r} has failed: {failure}"
+            )
             raise ApplyFailed(
                 f"Revision {changes.revision} of pipeline {changes.pipeline!r} is in force, but "
-                f"its {step.kind} {step.name!r} has failed: {failure} Correct that, or roll back.",
+                f"its {error} Correct that and apply again, or roll back.",
                 cause=Cause.PARTLY_DONE,
                 channel=step.name,
             )
+    _report(membership, revision, "")
+
+
+def _report(membership: Membership, revision: Revision | None, error: str) -> None:
+    """Store whether a revision's sources and sinks have started: a rollback skips it otherwise."""
+    if revision is not None and revision.error != error:
+        outcome = structs.replace(revision, steps=(), tables=(), finished=True, error=error)
+        membership.request(ApplyPipeline(outcome, membership.node, REQUEST_TIMEOUT))

@@ -33,7 +33,9 @@ class StepChange:
         lines = [f"{_SIGNS[self.action]} {self.kind} {self.name}: {self.detail or self.action}"]
         if after is not None and before != after and (before or after != "TRUE"):
             lines.append(f"    predicate: {f'{before}  ->  ' if before else ''}{after}")
-        return "\n".join([*lines, *[f"    drops {self.drops}"] * bool(self.drops)])
+        return "\n".join(
+            [*lines, *[f"    drops {self.drops}, which needs --prune"] * bool(self.drops)]
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -114,7 +114,9 @@ class Comparison:
         upgrades = self._upgrades_of(recorded, old) if step.kind == "filter" else []
         step = self._reparented(step, old) if step.parents != old.parents else step
         self._upgrades += upgrades
-        details = ["new code"] * bool(upgrades) + ["new options"] * _has_other_options(old, step)
+        details = [f"new code{', with its state' * bool(_held_by(old))}"] * bool(upgrades) + [
+            "new options"
+        ] * _has_other_options(old, step)
         if step.parents != old.parents:
             details.append(f"now below {recorded.step.parents[0]}")
         if details:
@@ -314,7 +316,8 @@ def _why_unfit(old: Step, new: Step, key: bytes) -> str:
     if new.branches and old.parents != new.parents:
         return "it joins other channels"
     is_window = new.envelope is not None and new.envelope.alignment is not None
-    if old.type.name != new.type.name or (not is_window and differences(new.type, old.type)):
+    is_alike = is_window or old.type.fingerprint == new.type.fingerprint
+    if old.type.name != new.type.name or (not is_alike and differences(new.type, old.type)):
         return f"its events are of another type, {new.type.name}"
     return ""
 

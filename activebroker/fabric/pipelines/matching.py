@@ -21,6 +21,7 @@ def name_steps(
     same name of its class or function, among all or below the same parent."""
     unnamed = [each.step for each in recorded if not each.step.named]
     used = {each.step.name for each in recorded}
+    before = list(before)
     earlier = [e for e in before if not (e.named or e.stands_in) and e.name not in used]
     names: dict[str, str] = {}
 
@@ -33,7 +34,14 @@ def name_steps(
             old[key(step)] += [step.name] * (step.name not in names.values())
         for step in unnamed:
             new[key(step)] += [step.name] * (step.name not in names)
-        names.update((e[0], old[k][0]) for k, e in new.items() if len(e) == len(old[k]) == 1)
+        for found, own in new.items():
+            if len(own) == len(old[found]) == 1:
+                now, then = (
+                    _below(own[0], (e.step for e in recorded)),
+                    _below(old[found][0], before),
+                )
+                if key is _code or not (now and then) or now & then:  # else it is another branch
+                    names[own[0]] = old[found][0]
 
     match(_code)
     for _ in unnamed:  # each round may tell the parents for the next
@@ -51,6 +59,15 @@ def name_steps(
         step = replace(each.step, name=names.get(each.step.name, each.step.name))
         since = {names.get(parent, parent): at for parent, at in step.since.items()}
         each.step = replace(step, parents=parents(step), since=since)
+
+
+def _below(name: str, steps: Iterable[Step]) -> set[str]:
+    """The names that the user has given to steps below one."""
+    found = {name: False}
+    for step in steps:
+        if not found.keys().isdisjoint(step.parents):
+            found[step.name] = step.named and step.kind != "sink"
+    return {each for each, is_named in found.items() if is_named}
 
 
 def _code(step: Step) -> Hashable:

@@ -215,7 +215,7 @@ class RecordedChannel(Channel):
             name,
             "filter",
             parents,
-            describe(packed.output),
+            packed.envelope.output,
             wanted.at,
             not name.startswith(UNNAMED),
             packed.envelope,

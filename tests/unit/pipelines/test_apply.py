@@ -315,3 +315,61 @@ def test_a_kept_channel_is_adopted_and_that_of_another_pipeline_is_not():
         assert not fabric.apply(own)
         with pytest.raises(NameTaken, match="pipeline 'own' has it"):
             fabric.apply(own, name="other")
+
+
+@pytest.mark.parametrize("type", [ab.Json, Order])
+def test_rules_are_unchanged_until_one_is_added(type):
+    def pipeline(**rules):
+        return lambda fabric: fabric.channel("orders", type).derive_each(rules, name="hits")
+
+    with ab.Fabric(["atlanta"]) as fabric:
+        fabric.apply(pipeline(all=lambda e: True), name="rules")
+        assert not fabric.apply(pipeline(all=lambda e: True), name="rules")
+        (change,) = fabric.apply(pipeline(all=lambda e: True, none=lambda e: False), name="rules")
+        assert change.action == "changed"
+
+
+def test_a_source_that_fails_is_reported_tried_again_and_not_rolled_back_to(tmp_path):
+    def pipeline(*names):
+        def shop(fabric):
+            orders = fabric.channel("orders", ab.Json)
+            orders.add_sink(tmp_path / "out.jsonl")
+            for name in names:
+                orders.add_source(tmp_path / name, name=name, follow=False)
+
+        return shop
+
+    with ab.Fabric(["atlanta"]) as fabric:
+        fabric.apply(pipeline())
+        for _ in range(2):
+            with pytest.raises(ApplyFailed, match=r"source 'in\.jsonl' has failed"):
+                fabric.apply(pipeline("in.jsonl"))
+        assert [bool(each["error"]) for each in fabric.pipelines()] == [False, True]
+        fabric.apply(pipeline(), prune=True)
+        assert not fabric.rollback("shop", dry_run=True)
+        with pytest.raises(ApplyFailed):
+            fabric.rollback("shop", to=2)
+        (tmp_path / "in.jsonl").write_text('{"n": 1}\n')
+        fabric.apply(pipeline("in.jsonl"))
+        fabric.connector("in.jsonl").wait(20)
+        assert not fabric.pipelines()[-1]["error"]
+        with pytest.raises(ApplyFailed, match="declares no step"):
+            fabric.apply(lambda fabric: None, name="shop")
+    assert (tmp_path / "out.jsonl").read_text() == '{"n": 1}\n'
+
+
+def test_an_unnamed_state_does_not_go_to_another_branch():
+    def pipeline(country):
+        class Local(Numbering):
+            where = country
+
+        def shop(fabric):
+            fabric.channel("orders", ab.Json).derive(Local).map(lambda e: e, name=country)
+
+        return shop
+
+    with ab.Fabric(["atlanta"]) as fabric:
+        fabric.apply(pipeline("us"))
+        changes = fabric.apply(pipeline("jp"), dry_run=True)
+    assert [e.action for e in changes] == ["added", "added", "removed", "removed"]
+    assert [e.drops for e in changes if e.drops] == ["its state"]
