@@ -9,13 +9,20 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import ActiveBrokerError, ApplyFailed, Cause, NameTaken
+from activebroker.core.errors import (
+    ActiveBrokerError,
+    ApplyFailed,
+    Cause,
+    DataUnavailable,
+    NameTaken,
+)
 from activebroker.directory.engine.changes import Attempt, Change, Together, Until
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import RequestQueue
@@ -84,7 +91,9 @@ class Applier:
         """The names that a request uses or may create."""
         if isinstance(body, ReadPipeline):
             return [f"pipeline {body.pipeline}"]
-        last = revisions.history(self.context, body.revision.pipeline)[-1:]
+        last: list[Revision] = []
+        with suppress(DataUnavailable):  # the change itself raises that
+            last = revisions.history(self.context, body.revision.pipeline)[-1:]
         return [name for each in (*last, body.revision) for name in _names(each)]
 
     def obstacle(self, body: ReadPipeline | ApplyPipeline) -> str | None:
@@ -140,11 +149,9 @@ class Applier:
         try:
             yield from self._add_steps(replace(new, steps=tuple(early)))
             if self._is_single(body, new, bool(added or removed)):
-                for each in body.upgrades:
-                    yield from reconfigure(
-                        context, self.wiring, self.placement, each, self.upgrades
-                    )
-                    context.recorder.declare(each.channel)
+                for own in body.upgrades:
+                    yield from reconfigure(context, self.wiring, self.placement, own, self.upgrades)
+                    context.recorder.declare(own.channel)
             else:
                 yield from self._pause(body, new, removed, cutover, prepared)
         except ActiveBrokerError:
@@ -408,6 +415,10 @@ class Applier:
                 yield from self.sources.change(
                     ChangeSource(source.channel.name, name, removed=True)
                 )
+        for name in (step.name for step in new.steps if step.name in new.retired):
+            if name in self.sources.all:  # its successor needs the name
+                yield Until(partial(self.sources.stop, name))
+                self.sources.review()
         for step in new.steps:
             if step.kind == "source" and step.connector is not None:
                 known = self.sources.all.get(step.name)

@@ -109,7 +109,7 @@ def _describe(channel: Derived) -> Running:
         channel.placement.asked,
         envelope=channel.envelope,
         branches=tuple((each.parent_name, each.envelope) for each in channel.entry.branches),
-        partial=half and half.envelope,
+        partial=half.envelope if half else None,
         partitioning=partitioning,
         since={e.parent_name: e.definition.replay.start for e in heads if e.definition.replay},
         log=channel.spec if isinstance(channel, Log) else None,

@@ -188,8 +188,11 @@ def _obstacle(splice: Splice) -> str:
         return "it is fed from the past, with since="
     if not (splice.new or step.parent.sequenced):
         return "no step continues the count of the removed ones"
-    suppliers = *top.root.outlets.values(), *top.root.devices.values()
-    if splice.anchor is top.root and any(each.offer for each in suppliers):
+    offers = (
+        [e.offer for e in top.root.outlets.values()],
+        [e.offer for e in top.root.devices.values()],
+    )
+    if splice.anchor is top.root and any(map(any, offers)):
         return "its suppliers have offers, which select the filters that they serve"
     if any(e.recovery.lacks or e.recovery.epochs or e.recovery.unbegun for e in (top, step)):
         return "it has yet to get past events that were lost. Try again when it has"

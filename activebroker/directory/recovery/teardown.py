@@ -44,7 +44,7 @@ from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.lost_subscriptions import remember_lost
 from activebroker.directory.model.output_progress import bequeath
 from activebroker.directory.model.parts import SUPPLIER, Stage
-from activebroker.directory.model.roles import Log, awaited_broker
+from activebroker.directory.model.roles import Log, Partitioned, awaited_broker
 from activebroker.directory.recovery import dead_letters, missed_input, stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.drain import drain, flush
@@ -565,9 +565,8 @@ class Teardown:
             outlets = first.parent.outlets.values()
             calls += [(each.node, ForgetSubscriber(each.id, first.name)) for each in outlets]
         consumers = [(channel, each) for channel, each in consumers if each.node in self._members]
-        calls += [
-            (each.node, AbandonInlet(each.id, reason, cause, top.name)) for _, each in consumers
-        ]
+        known_as = top.whole.name if isinstance(top, Partitioned) else top.name
+        calls += [(e.node, AbandonInlet(e.id, reason, cause, known_as)) for _, e in consumers]
         answers = yield from Attempt[Offsets](self._wiring.to_members(calls))
         for (channel, _), had in zip(reversed(consumers), reversed(answers), strict=False):
             channel.recovery.delivered = later(channel.recovery.delivered, had or {})

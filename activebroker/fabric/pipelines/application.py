@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import structs
 
@@ -26,19 +26,16 @@ from activebroker.fabric import connectors
 from activebroker.fabric.pipelines.changes import Changes, StepChange
 from activebroker.fabric.pipelines.comparison import Comparison
 from activebroker.fabric.pipelines.matching import name_steps
-from activebroker.fabric.pipelines.recording import Recorded, Recording, RecordingFabric
+from activebroker.fabric.pipelines.recording import Recorded, Recording, RecordingFabric, Target
 from activebroker.fabric.session.membership import Membership
 from activebroker.protocol.pipelines import PipelineInfo, Revision
 from activebroker.protocol.requests import ApplyPipeline, ReadPipeline
-
-if TYPE_CHECKING:
-    from activebroker.fabric.fabric import Fabric
 
 PHASES = 4  # of an apply, each of which may take its timeout
 
 
 def apply(
-    fabric: Fabric,
+    fabric: Target,
     pipeline: Callable[[Any], object],
     name: str | None,
     dry_run: bool,
@@ -140,7 +137,7 @@ def _check_drops(changes: Changes, prune: bool) -> None:
 
 
 def _with_inputs(
-    fabric: Fabric, recorder: RecordingFabric, submit: Callable[[], None]
+    fabric: Target, recorder: RecordingFabric, submit: Callable[[], None]
 ) -> list[str]:
     """Create the channels and tables that the steps read, and `submit`. Returns the tables that
     were there, and have got other rows since."""
@@ -159,7 +156,7 @@ def _with_inputs(
     return [name for name, table in recording.tables.items() if table._settle()]
 
 
-def _broker(fabric: Fabric) -> str:
+def _broker(fabric: Target) -> str:
     return min(str(each["name"]) for each in fabric.status()["members"] if each["broker"])
 
 
@@ -189,12 +186,10 @@ def _submit(
             raise ApplyFailed(text, cause=error.cause or Cause.REFUSED, **error.details) from error
     for step in (each.step for each in own):
         if failure := connectors.adopt(membership, step):
-            _report(
-                membership, revision, error := f"{step.kind} {step.name!r} has failed: {failure}"
-            )
+            _report(membership, revision, why := f"{step.kind} {step.name!r} has failed: {failure}")
             raise ApplyFailed(
                 f"Revision {changes.revision} of pipeline {changes.pipeline!r} is in force, but "
-                f"its {error} Correct that and apply again, or roll back.",
+                f"its {why} Correct that and apply again, or roll back.",
                 cause=Cause.PARTLY_DONE,
                 channel=step.name,
             )

@@ -59,7 +59,7 @@ class Changes:
     @property
     def summary(self) -> str:
         """How many steps have each kind of change."""
-        counts = Counter(each.action for each in self.steps)
+        counts = Counter[str](each.action for each in self.steps)
         return ", ".join(f"{counts[e]} {e}" for e in _SIGNS if e in counts) or "no changes"
 
     def __str__(self) -> str:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import InvalidFilter, NameTaken
+from activebroker.core.errors import (
+    ApplyFailed,
+    Cause,
+    ChannelTypeConflict,
+    InvalidFilter,
+    NameTaken,
+)
 from activebroker.core.names import fitted
 from activebroker.events import EventType, TypeDescription, describe, differences
 from activebroker.fabric.pipelines.changes import Action, Changes, StepChange
@@ -24,6 +31,7 @@ from activebroker.filters.shipping.next_version import (
     pack_successor,
 )
 from activebroker.filters.shipping.signed_envelope import signed
+from activebroker.io.url import FILE
 from activebroker.protocol.pipelines import ANYWHERE, PipelineInfo, Revision, Step
 from activebroker.protocol.requests import ApplyPipeline, Reconfigure
 from predicate_extract import Predicate
@@ -66,11 +74,9 @@ class Comparison:
     def result(self, tables: Sequence[str], note: str = "") -> tuple[Changes, ApplyPipeline | None]:
         """The changes, and the request; None if the last revision is in place."""
         last, changes = self._last, list(self._changes)
-        for action, one, other in (
-            ("added", tables, last.tables),
-            ("removed", last.tables, tables),
-        ):
-            changes += [StepChange(action, "table", e) for e in one if e not in other]  # type: ignore[arg-type]
+        changes += [StepChange("added", "table", e) for e in tables if e not in last.tables]
+        unread = (each for each in last.tables if each not in tables)
+        changes += [StepChange("removed", "table", e, "kept for a rollback") for e in unread]
         is_recorded = [step.name for step in self._steps] == list(self._before)
         if not changes and last.finished and is_recorded:
             return Changes(last.pipeline, last.number), None
@@ -99,7 +105,8 @@ class Comparison:
             try:
                 step = self._continue(recorded, found.step)
             except _Unfit as unfit:
-                held = " and ".join(filter(None, [_held_by(found.step), "its waiting events"]))
+                held = _held_by(found.step) or _earlier_output(step, str(unfit))
+                held = " and ".join(filter(None, [held, "its waiting events"]))
                 self._replaced.append(step.name)
                 self._note("replaced", step, f"begins anew, since {unfit}", drops=held)
         self._steps.append(step)
@@ -114,9 +121,10 @@ class Comparison:
         upgrades = self._upgrades_of(recorded, old) if step.kind == "filter" else []
         step = self._reparented(step, old) if step.parents != old.parents else step
         self._upgrades += upgrades
-        details = [f"new code{', with its state' * bool(_held_by(old))}"] * bool(upgrades) + [
-            "new options"
-        ] * _has_other_options(old, step)
+        details = (
+            [self._news(step, old) + ", with its state" * bool(_held_by(old))] if upgrades else []
+        )
+        details += ["new options"] * _has_other_options(old, step)
         if step.parents != old.parents:
             details.append(f"now below {recorded.step.parents[0]}")
         if details:
@@ -128,6 +136,14 @@ class Comparison:
             self._moved.append(step.name)
             self._note("moved", step, f"from {_places(old)} to {_places(step)}")
         return step
+
+    def _news(self, step: Step, old: Step) -> str:
+        """Why a filter is upgraded."""
+        assert step.envelope is not None and old.envelope is not None
+        if step.envelope.tables != old.envelope.tables:
+            return "other tables or code"
+        is_same = _is_same(old.envelope, step.envelope, self._key)
+        return "restarts" if is_same and self._running[step.name].dormant else "new code"
 
     def _note(
         self,
@@ -189,7 +205,7 @@ class Comparison:
         parents = list(zip(step.parents, (input,) if input else inputs, strict=True))
         try:
             return pack_successor(running, filter, None, parents, key=self._key, fields=new.fields)
-        except InvalidFilter as error:  # the same filter could be packed as a first version
+        except (InvalidFilter, ChannelTypeConflict) as error:  # it could be a first version
             raise _Unfit(str(error).partition(". ")[0].removesuffix(".")) from error
 
     # --- parents ------------------------------------------------------------------------------
@@ -267,6 +283,7 @@ class Comparison:
             self._steps.append(step)
 
 
+_OTHER_URL = "it has another URL"
 _NOUNS = {"log": "a log", "table": "a table", "source": "a source"}
 
 
@@ -303,7 +320,7 @@ def _why_unfit(old: Step, new: Step, key: bytes) -> str:
     if old.kind != new.kind:
         return f"it was a {old.kind}"
     if old.connector and new.connector:
-        return "it has another URL" * (old.connector.url != new.connector.url)
+        return _OTHER_URL * (old.connector.url != new.connector.url)
     if old.log and new.log:
         is_pinned = not new.log.in_store and old.at != new.at
         return "it is in another place" * (old.log.path != new.log.path or is_pinned)
@@ -341,6 +358,22 @@ def _held_by(step: Step) -> str:
         return "its state, with the open windows"
     has_state = envelope.lineage.attributes.varying or (envelope.several and envelope.stateful)
     return "its state" if has_state or envelope.shares or envelope.keys_apart else ""
+
+
+def _earlier_output(step: Step, why: str) -> str:
+    """What a replaced sink does to its file. Raises ApplyFailed if it would refuse the file."""
+    if step.connector is None or not step.connector.settings or why == _OTHER_URL:
+        return ""
+    url = json.loads(step.connector.settings)
+    mode = url.get("options", {}).get("mode", "create") if url["scheme"] == FILE else ""
+    if mode == "create":
+        raise ApplyFailed(
+            f"Sink {step.name!r} would begin anew, since {why}, and {step.connector.url} has its "
+            "earlier output. Give it mode='append', or another file.",
+            cause=Cause.REFUSED,
+            channel=step.name,
+        )
+    return "the earlier contents of its file" * (mode == "overwrite")
 
 
 def _places(step: Step) -> str:

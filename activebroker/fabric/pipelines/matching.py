@@ -29,7 +29,7 @@ def name_steps(
         return tuple(names.get(each, each) for each in step.parents)
 
     def match(key: Callable[[Step], Hashable]) -> None:
-        old, new = defaultdict(list), defaultdict(list)
+        old, new = (defaultdict[Hashable, list[str]](list) for _ in range(2))
         for step in earlier:
             old[key(step)] += [step.name] * (step.name not in names.values())
         for step in unnamed:

@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from os import PathLike
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import Any, NoReturn, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -32,9 +32,6 @@ from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import BY_SUPPLIER, DIRECT, Ordering
 from activebroker.runtime.connectors import factory
 
-if TYPE_CHECKING:
-    from activebroker.fabric.fabric import Fabric
-
 UNNAMED = "unnamed step "  # and a number, until the step is matched with the last revision
 _OF_CHANNELS = {"derive", "derive_each", "map", "flat_map", "map_batches", "table", "log"}
 _OF_CHANNELS |= {
@@ -47,6 +44,17 @@ _OF_CHANNELS |= {
     "routing",
     "order",
 }
+
+
+class Target(Protocol):
+    """The fabric to which a pipeline is applied."""
+
+    _membership: Membership
+
+    def channel(
+        self, name: str, type: Any = ..., *, routing: Any = ..., order: Any = ...
+    ) -> Channel: ...
+    def status(self) -> dict[str, Any]: ...
 
 
 @dataclass(slots=True)
@@ -82,7 +90,7 @@ class RecordingFabric:
 
     lease = None  # all is kept
 
-    def __init__(self, fabric: Fabric, pipeline: str) -> None:
+    def __init__(self, fabric: Target, pipeline: str) -> None:
         self.recording = Recording(pipeline)
         self._fabric, self._real = fabric, fabric._membership
         self._channels: dict[str, Channel] = {}

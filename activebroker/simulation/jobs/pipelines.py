@@ -35,7 +35,9 @@ def with_applies(scenario: Scenario, features: Collection[Feature]) -> Scenario:
     rng, steps = random.Random(f"applies {scenario.seed}"), list(scenario.steps)
     turn = 12 * scenario.options.slowest + 0.02
     for _ in range(rng.choice((1, 2, 3))):
-        beside = rng.choice([*scenario.faults, rng.choice(steps), rng.choice(steps)]).at
+        beside = rng.choice(
+            [*(e.at for e in scenario.faults), *(rng.choice(steps).at for _ in range(2))]
+        )
         at = max(0.0, beside + turn * rng.uniform(-8, 2))
         steps.append(Step(at, "apply", 0, rng.randrange(64), rng.randrange(4), rng.randrange(64)))
         steps.append(Step(at, "publish", 0, rng.randrange(64), rng.choice((1, 3)), 0, 6, 9 * turn))
@@ -75,7 +77,7 @@ class Applies:
         if not own or any(each.kind not in info.running for each in own):
             return
         steps = [info.running[each.kind].step for each in own]
-        patience, versions, upgrades = programs.world.options.patience, {}, []
+        patience, versions, upgrades = programs.world.options.patience, dict[str, int](), []
         for link in (each for each in links if chain.asked[each.kind] < UNWANTED - 1):
             old = info.running[link.kind].step
             assert old.envelope is not None
@@ -115,7 +117,7 @@ class Applies:
                 steps[at] = replace(steps[at], parents=present.step.parents)
                 return steps, {}
             return [*steps[: at or 0], present.step, *steps[at or 0 :]], {}
-        if not step.choice or (below := steps[at := step.place % len(steps)]).name in JOINS:
+        if not step.choice or (below := steps[place := step.place % len(steps)]).name in JOINS:
             return steps, {}
         blank = code.plain(Everything, chain.type)
         filter = _Counting if step.choice == 1 else Everything
@@ -124,8 +126,8 @@ class Applies:
         new = pipelines.Step(
             INSERTED, "filter", below.parents, describe(chain.type), envelope=envelope
         )
-        steps[at] = replace(below, parents=(INSERTED,))
-        return [*steps[:at], replace(new, at=chain.brokers(step.place)[0]), *steps[at:]], {
+        steps[place] = replace(below, parents=(INSERTED,))
+        return [*steps[:place], replace(new, at=chain.brokers(step.place)[0]), *steps[place:]], {
             INSERTED: (blank, envelope)
         }
 

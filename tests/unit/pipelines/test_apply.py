@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
+from brokers_for_tests import until
 
 import activebroker as ab
 from activebroker.core.errors import ApplyFailed, InvalidArgument, NameTaken
@@ -102,6 +103,25 @@ def runs(got, *fields):
     """The values that some fields have had, in turn."""
     values = [tuple(each.get(name) for name in fields) for each in got if "copy" not in each]
     return [each for at, each in enumerate(values) if not at or values[at - 1] != each]
+
+
+def test_the_first_step_of_a_long_chain_changes_while_each_step_waits_for_a_checkpoint():
+    def chain(version):
+        def shop(fabric):
+            steps = fabric.channel("orders", ab.Json)
+            steps = steps.map(lambda e: e | {"first": version}, name="first")
+            for number in range(20):
+                steps = steps.map(lambda e: e | {"seen": True}, name=f"step-{number}")
+            steps.derive(Numbering, name="counted")
+
+        return shop
+
+    with ab.Fabric() as fabric:
+        fabric.apply(chain(1))
+        with flowing(fabric) as (got, _):
+            time.sleep(3)
+            fabric.apply(chain(2))
+    assert runs(got, "first") == [(1,), (2,)]
 
 
 def test_two_steps_change_at_one_event_and_are_rolled_back_with_the_present_state(fabric):
@@ -373,3 +393,40 @@ def test_an_unnamed_state_does_not_go_to_another_branch():
         changes = fabric.apply(pipeline("jp"), dry_run=True)
     assert [e.action for e in changes] == ["added", "added", "removed", "removed"]
     assert [e.drops for e in changes if e.drops] == ["its state"]
+
+
+def test_a_replaced_window_says_what_becomes_of_its_file(tmp_path):
+    def pipeline(aggregates, **options):
+        def shop(fabric):
+            window = Aggregate(Tumbling(60), time="at", **aggregates)
+            totals = fabric.channel("orders", Order).derive(window, name="totals")
+            totals.add_sink(tmp_path / "out.jsonl", name="file", **options)
+
+        return shop
+
+    with ab.Fabric(["atlanta"]) as fabric:
+        fabric.apply(pipeline({"n": Count(), "cents": Sum("cents")}))
+        with pytest.raises(ApplyFailed, match="mode='append'"):
+            fabric.apply(pipeline({"n": Count()}), prune=True)
+        plan = fabric.apply(pipeline({"n": Count()}, mode="overwrite"), dry_run=True)
+        assert "drops the earlier contents of its file" in str(plan)
+        changes = fabric.apply(pipeline({"n": Count()}, mode="append"), prune=True)
+        assert [each.action for each in changes] == ["replaced", "replaced"]
+
+
+def test_a_source_of_one_name_gets_another_file(tmp_path):
+    def pipeline(name):
+        (tmp_path / name).write_text(f'{{"file": "{name}"}}\n')
+
+        def shop(fabric):
+            orders = fabric.channel("orders", ab.Json)
+            orders.add_source(tmp_path / name, name="in", follow=True)
+            orders.add_sink(tmp_path / "out.jsonl")
+
+        return shop
+
+    with ab.Fabric(["atlanta"]) as fabric:
+        for name in ("a.jsonl", "b.jsonl"):
+            fabric.apply(pipeline(name), prune=True)
+            until(lambda name=name: name in (tmp_path / "out.jsonl").read_text(), "it is written")
+    assert (tmp_path / "out.jsonl").read_text() == '{"file": "a.jsonl"}\n{"file": "b.jsonl"}\n'

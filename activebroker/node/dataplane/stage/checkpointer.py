@@ -411,7 +411,9 @@ class Checkpointer(Activity):
         self._unlogged.append((self._made, inputs))
         if self._spool is not None:
             self._spool.stored()
-        self._haste, self._presses = self._haste or self._presses, self._presses and self._hurried
+        # Only for output that leaves now: each needless request would double at every level below.
+        self._haste |= self._presses and (bool(self._made) or self.spooled)
+        self._presses &= self._hurried
         return self.acknowledgements()
 
     @property

@@ -144,6 +144,9 @@ class FilterChanger(Activity):
         """Continue with another envelope after these events; see `ChangeStage`."""
         others = frozenset(f.id for f in self._inlet.flows.values() if f.outlet not in after)
         self.change = FilterChange(id, envelope, after, passed, others, self._inbox.items, prepares)
+        if envelope is not None:
+            # It waits for the checkpoint under way, and that for those of all filters below.
+            self._checkpointer.hurry({})
         return self.change
 
     def unrepeated(self) -> dict[str, Offsets]:
@@ -184,7 +187,9 @@ class FilterChanger(Activity):
             if self._scheduler.allows(Task.BARRIER) and change.due(*position):
                 change.outcome = True
             return None
-        if not self._scheduler.allows(Task.CHANGE):
+        # A pause lets the filters below run dry, so the checkpoint under way is stored sooner.
+        is_early = change.pauses and checkpointer.can_commit and not checkpointer.holds
+        if not self._scheduler.allows(Task.CHANGE, despite=checkpointer if is_early else None):
             return None
         suppliers = None if checkpointer.recovers and not checkpointer.spooled else beside
         if change.awaits_repeats(self._outlet, suppliers) or not change.due(*position):
