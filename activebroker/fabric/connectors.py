@@ -325,7 +325,8 @@ def add_sink(
 
 def is_paced(sink: Connector) -> bool:
     """Whether a sink may limit its rate; of a variable, only the broker knows."""
-    return isinstance(sink, PacedSink) or sink.url.scheme == VARIABLE
+    scheme = getattr(sink.url, "scheme", "")  # a user's class may keep anything in `url`
+    return isinstance(sink, PacedSink) or scheme == VARIABLE
 
 
 def provide(membership: Membership, spec: ConnectorSpec, connector: Connector) -> None:

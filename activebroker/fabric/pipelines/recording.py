@@ -272,12 +272,15 @@ class RecordedChannel(Channel):
         recorder = self._recorder
         place = at or (None if recorder.is_alone else ANYWHERE)
         connector, url = connectors.connector_of(given, options, place, kind)
-        digest = hashlib.sha256(ascii(identity(url or connector.url)).encode()).hexdigest()
-        own = fitted(f"{stem}-{connector.url.scheme}-{digest[:8]}")
-        if name is None and any(each.step.name == own for each in recorder.recording.steps):
-            raise NameTaken(f"The pipeline has two {kind}s of {connector.url}: give each a name.")
+        if not name:
+            digest = hashlib.sha256(ascii(identity(url or connector.url)).encode()).hexdigest()
+            name = fitted(f"{stem}-{connector.url.scheme}-{digest[:8]}")
+            if any(each.step.name == name for each in recorder.recording.steps):
+                raise NameTaken(
+                    f"The pipeline has two {kind}s of {connector.url}: give each a name."
+                )
         type = self.type if kind == "source" else None
-        spec = factory.describe(name or own, connector, url, place is None, type)
+        spec = factory.describe(name, connector, url, place is None, type)
         step = Step(spec.name, kind, (self.name,), describe(self.type), at or ANYWHERE)
         return Recorded(replace(step, connector=spec), connector=connector)
 

@@ -155,3 +155,5 @@ def test_users_connectors_keep_their_schemes_and_urls(tmp_path, monkeypatch, req
             assert OPENED[-1] == Url.parse(text, more=more) == expected
             assert identity(OPENED[-1]) == f"{name}://127.0.0.1/a b"  # gives its default name
         channel.add_sink(Own("a string"), name="own")
+        fabric.apply(lambda f: f.channel("c").add_sink(Own("text"), name="applied"), name="own")
+        assert OPENED[-2:] == ["a string", "text"]
