@@ -144,6 +144,8 @@ class Copies:
                 pass
             case CopyOpened():
                 self._opened(copy, body)
+            case CopyWritten() if copy.stamp is None:
+                pass  # it was left out meanwhile, so only opening it again tells what it lacks
             case CopyWritten(stamp):
                 if copy.failure:
                     log.warning("broker %r stores the fabric's data again", source)
