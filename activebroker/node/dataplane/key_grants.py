@@ -40,5 +40,5 @@ class KeyGrants:
             each.has_acknowledged(upto)
             and not any(outlet.holds_back(name, *place) for place in upto.items())
             for name, each in outlet.subscribers.items()
-            if each.interest.keys
+            if each.had_keys  # a reader that is being recovered asks for all events meanwhile
         )

@@ -71,6 +71,7 @@ class Subscriber:
     passed: Offsets = field(default_factory=dict)  # what shared streams have freed of `retained`
     on_its_way: Offsets | None = None  # by its flow before a relay's: see `reclaim.py`
     thins_after: Offsets = field(default_factory=dict)  # see `FlowSpec`
+    had_keys: bool = False  # a table's keys may have selected its events, now or before
 
     def open_flow(self, supplier: str) -> OutFlow | None:
         """Its flow, if a supplier's events can leave by that at once, and unchecked."""
@@ -243,7 +244,9 @@ class Subscribers(Indexed[str, Subscriber]):
         self.grants: Grants = {}  # replaced as a whole, since a source's thread reads it
 
     def __setitem__(self, name: str, subscriber: Subscriber) -> None:
-        subscriber.rank = self.data[name].rank if name in self.data else next(self._arrivals)
+        known = self.data.get(name)
+        subscriber.rank = next(self._arrivals) if known is None else known.rank
+        subscriber.had_keys = bool(subscriber.interest.keys or (known and known.had_keys))
         super().__setitem__(name, subscriber)
         self.version += 1
         if self._audience is not None:
