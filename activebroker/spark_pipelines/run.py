@@ -230,7 +230,7 @@ class _Job:
 
         pins = {name: table._pin() for name, table in self._recording.tables.items()}
         for each in self._of("table"):
-            pins[each.step.name] = self._table(each, planned().rows(self._parent(each), True))
+            pins[each.step.name] = self._table(each, planned().rows(self._parent(each)))
         plan = planned()
 
         def failures(name: str) -> DataFrame:
@@ -244,7 +244,7 @@ class _Job:
         for each in self._outputs() if sinks else ():
             name, spec = each.step.name, each.step.log
             log.info("writing %s", name)
-            rows = plan.rows(self._parent(each), ordered=True)
+            rows = plan.rows(self._parent(each))
             target = absolute(_url_of(each, "")) if spec is None else located(spec)
             with losses.once(lost):
                 output = Output(rows.channel, dumps(rows.type.cls), lost, name, target)

@@ -405,7 +405,7 @@ def _host(invitation: Broadcast[Invitation], again: bool) -> ActiveBrokerError |
 def _check(spark: SparkSession, tasks: int, lasts: bool = True) -> None:
     if is_remote(spark):
         raise Unreachable("Spark Connect has no way to hand a broker the fabric's key in secret.")
-    check(spark)
+    check(spark, sql=False)
     context = spark.sparkContext
     slots = context.defaultParallelism
     if not re.fullmatch(r"local(\[.*\])?", context.master):

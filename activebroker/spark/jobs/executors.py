@@ -17,11 +17,12 @@ MOST = 64  # executors that are asked
 _checked: set[str] = set()  # applications
 
 
-def check(session: SparkSession) -> None:
+def check(session: SparkSession, sql: bool = True) -> None:
     """Ask the executors that there are for their activebroker, once an application.
 
     Where Spark runs in this process's Java, its workers have this process's Python: nothing is
-    asked. Executors that come later are taken to be as the others are.
+    asked. Executors that come later are taken to be as the others are. A caller that runs no
+    `sql` is spared the start of Spark SQL, and its tasks get the workers that have answered.
 
     Raises: SparkUnavailable.
     """
@@ -31,17 +32,22 @@ def check(session: SparkSession) -> None:
     application = session.conf.get("spark.app.id", None) or str(id(session))
     if application in _checked:
         return
+    from py4j.protocol import Py4JJavaError
     from pyspark.errors import PySparkException
     from pyspark.sql import functions as f
 
     # As many tasks at once as there are executors: Spark gives each of them one, if all are free.
     tasks = 1 if is_remote(session) else min(_executors(session), MOST)
-    probe = f.udf(_probe(), "string", useArrow=False)  # pyarrow may be missing there, too
     try:
-        rows = session.range(0, tasks, 1, tasks).select(probe("id")).collect()
-    except PySparkException as error:
+        if sql:
+            probe = f.udf(_probe(), "string", useArrow=False)  # pyarrow may be missing there, too
+            rows = session.range(0, tasks, 1, tasks).select(probe("id")).collect()
+            answers = [found for (found,) in rows]
+        else:
+            answers = session.sparkContext.range(tasks, numSlices=tasks).map(_probe()).collect()
+    except (PySparkException, Py4JJavaError) as error:
         raise _unfit(reason(error)) from None
-    for (found,) in dict.fromkeys(rows):
+    for found in dict.fromkeys(answers):
         if found != _version():
             raise _unfit(found if ": " in found else f"they have activebroker {found}")
     _checked.add(application)

@@ -58,8 +58,8 @@ class Link:
 @dataclass(frozen=True, slots=True)
 class Chain:
     """The `links` run over the columns `names` of the channel `source`. Only the first may have
-    state. The result has the `schema`, divided for the `following` step if there is one; with the
-    schema `FAILURE` it is what the last link has failed on. `lost` counts by channel."""
+    state. The result has the `schema`, divided for the `following` step if there is one; if it
+    `shows_failures`, it is what the last link has failed on. `lost` counts by channel."""
 
     source: str
     names: tuple[str, ...]
@@ -71,6 +71,7 @@ class Chain:
     lost: Any
     skip: bool
     streams: bool
+    shows_failures: bool
 
     def whole(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """A partition, or its share of a micro-batch."""
@@ -124,7 +125,7 @@ def _by_bucket(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
 
 class _Run:
     def __init__(self, chain: Chain, whole: bool) -> None:
-        self._chain, self._shows_failures = chain, chain.schema == FAILURE
+        self._chain, self._shows_failures = chain, chain.shows_failures
         self._lost, self._first = Counter[str](), dict[str, str]()
         self._failures: list[dict[str, Any]] = []
         self.runners = [_runner_of(each, chain.skip) for each in chain.links]
@@ -218,7 +219,9 @@ def _payload(link: Link) -> Payload:
 
 
 def _new_runner(link: Link, skip: bool) -> FilterRunner:
-    envelope = link.envelope if skip else msgspec.structs.replace(link.envelope, on_error="stop")
+    # A batch has one reader here, so no events are built for filters to share.
+    on_error = link.envelope.on_error if skip else "stop"
+    envelope = msgspec.structs.replace(link.envelope, on_error=on_error, only_looks=False)
     spec = StageSpec(1, link.name, "python", envelope, owner="")
     return python_runner(_payload(link), envelope, spec)
 

@@ -151,7 +151,11 @@ class Plan:
 
     def frame(self, channel: str) -> DataFrame:
         """The contents of a channel, as users of Spark expect them."""
-        rows = self.rows(channel, ordered=False)
+        pending = self._planned(channel, False, True)
+        if isinstance(pending.before, Rows) and not pending.steps:
+            rows = self._whole(pending.before, names_of(pending.before.type))
+        else:
+            rows = self._run(pending, header=False)
         if rows.type.untyped:
             return rows.df.select(TEXT)
         own = (
@@ -160,12 +164,9 @@ class Plan:
         )
         return rows.df.select(*own)
 
-    def rows(self, channel: str, ordered: bool) -> Rows:
-        """If they are `ordered`, they are `ours`, and have the whole header."""
-        pending = self._planned(channel, ordered, True)
-        if isinstance(pending.before, Rows) and not (pending.steps or ordered):
-            return self._whole(pending.before, names_of(pending.before.type))
-        return self._run(pending)
+    def rows(self, channel: str) -> Rows:
+        """The events of a channel, which are `ours`, with the whole header."""
+        return self._run(self._planned(channel, True, True))
 
     def failures(self, channel: str) -> DataFrame:
         """The rows on which a step has failed, or those of an input that do not fit its type."""
@@ -231,10 +232,14 @@ class Plan:
         df = reduce(lambda one, other: one.union(other), parts, rows.df.select(*columns))
         return Rows(rows.channel, df, rows.type, rows.ours)
 
-    def _run(self, pending: _Pending, names: tuple[str, ...] | None = None) -> Rows:
+    def _run(
+        self, pending: _Pending, names: tuple[str, ...] | None = None, header: bool = True
+    ) -> Rows:
         type = _type_of(pending)
         names = names or names_of(type)
-        df = self._map(pending, names, _schema(type, names), None)
+        schema = _schema(type, names)
+        schema = schema if header else pa.schema(list(schema)[len(HEADER) :])
+        df = self._map(pending, names, schema, None)
         return Rows(_name_of(pending), df, type, ours=True)
 
     def _map(
@@ -243,7 +248,7 @@ class Plan:
         """Run the steps. `names` are the fields that are needed of their output."""
         before, steps = pending.before, pending.steps
         for step in reversed(steps):
-            names = names_of(step.input) if schema == FAILURE else step.needs(names)
+            names = names_of(step.input) if schema is FAILURE else step.needs(names)
         if isinstance(before, Rows):
             first = steps[0] if steps else following
             df = _for_python(self._whole(before, names), names, first)
@@ -262,6 +267,7 @@ class Plan:
             self._lost,
             self._skip,
             df.isStreaming,
+            schema is FAILURE,
         )
         result = schema_of(PACKED if df.isStreaming and following else schema, nullable=True)
         if isinstance(before, Rows):

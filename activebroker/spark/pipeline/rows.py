@@ -114,7 +114,7 @@ def _objects(texts: pa.Array) -> pa.Array:
 
 
 class Writer:
-    """Makes rows of batches. `schema` has the header, and some fields of `type`."""
+    """Makes rows of batches. `schema` has some fields of `type`, perhaps after the header."""
 
     def __init__(self, channel: str, type: EventType, schema: pa.Schema, is_read: bool) -> None:
         self._channel, self._type, self._schema = channel, type, schema
@@ -131,21 +131,21 @@ class Writer:
                     "hold. Run this pipeline on a fabric, with a backfill."
                 )
             )
-        count, columns = len(batch), batch.columns
-        ties = int_column(np.arange(self._next, self._next + count))
-        self._next += count
-        header = (
-            pa.repeat(pa.scalar(batch.supplier), count),
-            columns.column(1),
-            columns.column(0),
-            ties,
-        )
-        fields = list(self._schema)[len(HEADER) : len(self._schema) - len(more)]
+        columns = batch.columns
+        header = self._header(batch) if SUPPLIER in self._schema.names else []
+        fields = list(self._schema)[len(header) : len(self._schema) - len(more)]
         if self._type.whole is JSON:
             content = [columns.column(2).cast(pa.string()) for _ in fields]
         else:
             content = [reshape(columns.column(each.name), each.type) for each in fields]
         return pa.RecordBatch.from_arrays([*header, *content, *more], schema=self._schema)
+
+    def _header(self, batch: Batch) -> list[pa.Array]:
+        count, columns = len(batch), batch.columns
+        ties = int_column(np.arange(self._next, self._next + count))
+        self._next += count
+        suppliers = pa.repeat(pa.scalar(batch.supplier), count)
+        return [suppliers, columns.column(1), columns.column(0), ties]
 
 
 def with_times(batch: Batch, times: np.ndarray) -> Batch:

@@ -52,9 +52,9 @@ def micro_batch(filter, orders, states):
     link = Step.of("sums", "orders", filter, (type, output), envelope, b"k").link
     fed = pa.schema([*HEADER, *type.schema, (buckets.BUCKET, pa.int32()), (buckets.AT, pa.int64())])
     fed = pa.schema(each.with_nullable(True) for each in fed)
-    above = Chain("orders", names, False, (), link, fed, link, None, False, True)
+    above = Chain("orders", names, False, (), link, fed, link, None, False, True, False)
     result = pa.schema([*HEADER, *output.schema])
-    own = Chain("orders", names, True, (link,), link, result, None, None, False, True)
+    own = Chain("orders", names, True, (link,), link, result, None, None, False, True, False)
     rows = pa.RecordBatch.from_pylist([{"$supplier": "s", **vars(each)} for each in orders])
     packed = pa.Table.from_batches(above.packed(iter([rows]))).to_pandas()
     made = (
