@@ -7,11 +7,15 @@ import time
 
 import ray
 from ray._private.state import state
+from ray.exceptions import RayError
 
 
 def seconds_until_drained() -> float | None:
     """How long this node has left if it is being drained, and else None."""
-    deadline = state.get_draining_nodes().get(ray.get_runtime_context().get_node_id())
+    try:
+        deadline = state.get_draining_nodes().get(ray.get_runtime_context().get_node_id())
+    except RayError:
+        return None  # brokers work without Ray's head, and their callers ask again
     if deadline is None:
         return None
     return max(0.0, deadline / 1000 - time.time()) if deadline else math.inf
