@@ -117,7 +117,8 @@ def test_a_ray_that_we_start_keeps_to_the_machine(started_by, tmp_path):
 @pytest.mark.spark
 def test_the_demo_keeps_to_the_machine(tmp_path):
     program = Path(sys.executable).with_name("activebroker")
-    assert in_namespace(tmp_path, program, "demo", "--quick").count("equal") == 3
+    printed = in_namespace(tmp_path, program, "demo", "--quick")
+    assert printed.count("│ equal") == 5 and "results equal those of pandas" in printed
 
 
 # Ray's own stand-in for a cloud starts nodes as processes. It needs port 6379, hence the namespace.

@@ -2,6 +2,8 @@
 
 import os
 import signal
+import subprocess
+import sys
 import threading
 import time
 from collections import Counter
@@ -54,6 +56,12 @@ def pool_actors():
 
 
 def test_actors_follow_the_load_and_the_output_is_that_of_plain_python():
+    """In a process of its own: this one may be connected to another Ray cluster."""
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    subprocess.run([sys.executable, __file__], env=environment, check=True, timeout=400)
+
+
+def play():
     nodes = {"node_name": "head", "num_cpus": 0}, {"num_cpus": 6}, {"num_cpus": 6}
     with (
         local_nodes(*nodes) as cluster,
@@ -108,3 +116,7 @@ def test_actors_follow_the_load_and_the_output_is_that_of_plain_python():
         sums[each["card"]] += each["cents"]
         expected.append((each["n"], sums[each["card"]]))
     assert [(each["n"], each["total"]) for each in got] == expected
+
+
+if __name__ == "__main__":
+    play()

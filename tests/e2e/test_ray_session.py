@@ -73,7 +73,7 @@ def test_fabrics_of_a_process_share_a_connection(ray_cluster: Any) -> None:
     assert "all is well" in done, done
     assert "connected to the Ray cluster at" in done
     assert "cannot join its fabric again: This process's connection to the Ray cluster has" in done
-    assert done.count("connection to the Ray cluster has ended, ") == 3
+    assert done.count("connection to the Ray cluster has ended, as by ray.shutdown()") == 2
 
 
 REFUSED = """

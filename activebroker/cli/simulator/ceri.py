@@ -27,6 +27,7 @@ from activebroker.transport import generate_key
 
 BATCH = 500_000  # bytes
 STEP_TIMEOUT = 180.0  # seconds that a process may take for a step
+SETTLE = 0.5  # seconds without a new relay, after which the routes count as laid
 ROUNDS = 3
 SUPPLIER, CONSUMERS = "supplier", "consumers"
 ZONES = ("east", "west")  # of the supplier, and of the consumers
@@ -152,7 +153,11 @@ def _supply(place: Place, address: str, key: str, task: Task) -> Iterator[int | 
         if task.offload:
             suppliers[0].offload(to=BROKERS[0])
         fabric.channel("after all changes", object).close()
-        yield sum(len(each["relays"]) for each in fabric.status()["channels"])
+        counts: list[int] = []
+        while len(counts) < 2 or counts[-1] != counts[-2]:  # a route is laid relay by relay
+            time.sleep(SETTLE * bool(counts))
+            counts.append(sum(len(each["relays"]) for each in fabric.status()["channels"]))
+        yield counts[-1]
         for _ in range(task.batches):
             for supplier in suppliers:
                 supplier.publish_batch(batch)
