@@ -219,9 +219,9 @@ def _payload(link: Link) -> Payload:
 
 
 def _new_runner(link: Link, skip: bool) -> FilterRunner:
-    # A batch has one reader here, so no events are built for filters to share.
-    on_error = link.envelope.on_error if skip else "stop"
-    envelope = msgspec.structs.replace(link.envelope, on_error=on_error, only_looks=False)
+    envelope = link.envelope if skip else msgspec.structs.replace(link.envelope, on_error="stop")
+    if envelope.reads:  # a batch has one reader here: its fields cost less than events to share
+        envelope = msgspec.structs.replace(envelope, only_looks=False)
     spec = StageSpec(1, link.name, "python", envelope, owner="")
     return python_runner(_payload(link), envelope, spec)
 
