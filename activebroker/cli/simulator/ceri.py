@@ -20,7 +20,7 @@ from typing import Any
 import pyarrow as pa
 
 from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded
-from activebroker.fabric import connect, serve
+from activebroker.fabric import Fabric, connect, serve
 from activebroker.fabric.broker.startup import step_down
 from activebroker.simulation.routing.findings import Finding, Row, Track
 from activebroker.transport import generate_key
@@ -122,7 +122,7 @@ def testbed(
                 "events/s": round(rate),
                 "MB/s": rate * task.KB / 1000,
                 "relays": relays / task.types,
-                "set up in s": ready - began,
+                "set up in s": ready - began - SETTLE,
             }
 
         yield measure
@@ -142,6 +142,10 @@ def _broker(place: Place, name: str, key: str, join: str | None) -> Iterator[str
     runtime.stop()
 
 
+def _relays(fabric: Fabric) -> int:
+    return sum(len(each["relays"]) for each in fabric.status()["channels"])
+
+
 def _supply(place: Place, address: str, key: str, task: Task) -> Iterator[int | None]:
     place(SUPPLIER)
     batch = pa.table({"body": [os.urandom(1000 * task.KB) for _ in range(task.rows)]})
@@ -153,11 +157,12 @@ def _supply(place: Place, address: str, key: str, task: Task) -> Iterator[int | 
         if task.offload:
             suppliers[0].offload(to=BROKERS[0])
         fabric.channel("after all changes", object).close()
-        counts: list[int] = []
-        while len(counts) < 2 or counts[-1] != counts[-2]:  # a route is laid relay by relay
-            time.sleep(SETTLE * bool(counts))
-            counts.append(sum(len(each["relays"]) for each in fabric.status()["channels"]))
-        yield counts[-1]
+        laid = _relays(fabric)
+        while True:  # a route is laid relay by relay, and no request waits for the last
+            time.sleep(SETTLE)
+            if laid == (laid := _relays(fabric)):
+                break
+        yield laid
         for _ in range(task.batches):
             for supplier in suppliers:
                 supplier.publish_batch(batch)
