@@ -43,3 +43,17 @@ class Sink(Connector, ABC):
     def finish(self) -> None:
         """Everything is committed and the stream has ended: complete the output. After a crash it
         may be called again, following `open`."""
+
+
+class DivisibleSink(Sink, ABC):
+    """A sink that several writers can share. Each is an instance with a `context.id` of its own."""
+
+    _writer = 0, 1  # its number and how many there are, which are set before `open`
+
+    def _why_indivisible(self) -> str:
+        """Say why this URL has only one writer; empty if it can have several."""
+        return ""
+
+    def _ordering_key(self) -> tuple[str, ...]:
+        """The fields whose events have to stay in order; without any, each supplier's do."""
+        return ()

@@ -116,6 +116,27 @@ class GrowingSource(Source, ABC):
         `partitions` has all those that existed when it was written."""
 
 
+class DivisibleSource(Source, ABC):
+    """A source whose partitions several readers can share. Each is an instance of its own, and is
+    given the positions of all partitions."""
+
+    _reader = 0, 1  # its number and how many there are, which are set before `open`
+    _is_elastic = False  # its positions hold for any number of readers
+
+    def _why_indivisible(self) -> str:
+        """Say why this URL has only one reader; empty if it can have several."""
+        return ""
+
+    @abstractmethod
+    def _owns(self, partition: str) -> bool:
+        """Whether a partition is this reader's."""
+
+    def _foreign_partitions(self) -> Collection[str]:
+        """The partitions of other readers that it has seen. Its own records wait until those
+        readers have listed them, or a watermark could pass their first records."""
+        return ()
+
+
 class MeasurableSource(Source, ABC):
     """A source that can ask its server where partitions end, which is surer than their `lag`."""
 
