@@ -5,6 +5,7 @@ import json
 from dataclasses import dataclass
 
 import pyarrow as pa
+from msgspec import msgpack
 
 from activebroker.events import JSON, Batch, EventType, encode
 from activebroker.io import Context, Url
@@ -71,7 +72,7 @@ class Reading:
             if len(records.block):
                 self._decode(records)
             if records.position is not None:
-                self.positions[records.partition] = json.loads(json.dumps(records.position))
+                self.positions[records.partition] = msgpack.decode(msgpack.encode(records.position))
             elif records.last:
                 self.positions.pop(records.partition, None)
             self.history.append((dict(self.positions), len(self.events)))

@@ -133,6 +133,11 @@ def order(name: str) -> tuple[list[int | str], str]:
     return [int(each) if index % 2 else each for index, each in enumerate(parts)], name
 
 
+def names_several(text: str) -> bool:
+    """Whether a path looks like a pattern or a folder."""
+    return bool(_PATTERN.search(text)) or text.endswith(("/", os.sep)) or not Path(text).suffix
+
+
 def names_a_stream(text: str) -> bool:
     return text == "-" or bool(_DESCRIPTOR.fullmatch(text))
 

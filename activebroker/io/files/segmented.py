@@ -56,11 +56,16 @@ class Segmented(Rolling):
     _state: Manifest
 
     def __init__(
-        self, storage: Storage, options: Options, context: Context, only: str = ""
+        self,
+        storage: Storage,
+        options: Options,
+        context: Context,
+        only: str = "",
+        has_peers: bool = False,
     ) -> None:
         super().__init__(storage.name + only, options, context)
         self._storage, self._only, self._own = storage, only, f"{STAGING}/{context.id}/"
-        self._is_current = False
+        self._is_current, self._has_peers = False, has_peers
 
     def open(self) -> bytes | None:
         with self._turn:
@@ -132,9 +137,12 @@ class Segmented(Rolling):
         found = [each for each in map(_SEGMENT.fullmatch, self._storage.staged()) if each]
         earlier = {each[0] for each in found if each[1] == state.id and int(each[2]) < state.epoch}
         self._storage.delete(sorted(earlier - needed))
+        # The other writers of a divided sink have events too, but roll them in time.
+        overdue = time.time() - 2 * (self._options.roll_seconds or 0)
         for id in {each[1] for each in found} - {state.id}:
             with suppress(ConnectorFailed):
-                if (other := self._load(id)) and other.length:
+                other = self._load(id)
+                if other and other.length and (not self._has_peers or other.since < overdue):
                     text = "%s%s/%s has events that appear only if their sink runs or resumes."
                     log.warning(text, self._storage.name, STAGING, id)
 

@@ -31,6 +31,7 @@ from activebroker.io.files.reader import (
     Replaced,
 )
 from activebroker.io.files.rotation import has_rotations, oldest_first
+from activebroker.io.files.share import Share
 from activebroker.io.files.text_reader import TextReader
 from activebroker.io.source import Position, Records
 from activebroker.records import Block, JsonLines
@@ -47,12 +48,16 @@ log = logging.getLogger(__name__)
 
 
 class FileSequence(Feed):
-    def __init__(self, listing: Listing, options: Options, saved: Mapping[str, Position]) -> None:
-        self._listing, self._options = listing, options
-        self._files = listing.files()
-        at = InOrder(rotated=has_rotations(self._files))
-        for position in saved.values():
-            at = positions.load(position, InOrder, shown(listing.path))
+    def __init__(
+        self, listing: Listing, options: Options, saved: Mapping[str, Position], share: Share
+    ) -> None:
+        self._listing, self._options, self._partition = listing, options, share.partition
+        listed = listing.files()
+        self._files = {name: seen for name, seen in listed.items() if share.has(name)}
+        at = InOrder(rotated=has_rotations(listed))
+        for partition, position in saved.items():
+            if share.readers == 1 or partition == share.partition:
+                at = positions.load(position, InOrder, shown(listing.path))
         self._seq, self._earlier, self._is_rotated = at.seq, at.earlier, at.rotated
         self._order = order_of(at.rotated)
         self._cursors = {named(each.name): each for each in at.cursors}
@@ -62,7 +67,7 @@ class FileSequence(Feed):
             if at.cursors[-1].size < 0 and current not in self._files:
                 raise self._changed(current)
             names.sort(key=lambda name: self._order(name) < self._order(current))
-        if not (self._files or listing.path.is_dir() or (listing.is_pattern and saved)):
+        if not (listed or listing.path.is_dir() or (listing.is_pattern and saved)):
             raise _missing(listing)
         self._due = deque(name for name in names if self._has_news(name))
         self._by_name = deque(sorted(self._due, key=self._order))
@@ -84,7 +89,12 @@ class FileSequence(Feed):
             return []
         progress = 1 - self._left / max(1, self._total)
         notice = Records(
-            "", NO_RECORDS, self._position(), self._seq, progress=progress, barrier=True
+            self._partition,
+            NO_RECORDS,
+            self._position(),
+            self._seq,
+            progress=progress,
+            barrier=True,
         )
         if at.plan is not UNSET and not self._planned.continues(at.plan):
             self._may_repeat = False
@@ -104,6 +114,9 @@ class FileSequence(Feed):
     def _is_read(self, name: str) -> bool:
         """Whether a file was only touched or copied since it was read to its end."""
         return self._is_known(name) and self._cursors[name].size == self._files[name].st_size
+
+    def partitions(self) -> Sequence[str]:
+        return (self._partition,)
 
     def read(self, demand: Demand, timeout: float) -> Sequence[Records] | None:
         if found := [self._ahead.popleft()] if self._ahead else self._next(demand):
@@ -134,7 +147,7 @@ class FileSequence(Feed):
             if self._opening or self._may_repeat or not self._is_planned:
                 raise self._failure
             self._is_planned = False  # nothing later was published, so a repair is no gap
-            return [Records("", NO_RECORDS, self._position(), self._seq)]
+            return [Records(self._partition, NO_RECORDS, self._position(), self._seq)]
         if not self._due:
             return None
         found: list[Records] = []
@@ -193,7 +206,7 @@ class FileSequence(Feed):
             self._planned.done(name)
         self._has_ended = not self._due
         return Records(
-            "",
+            self._partition,
             piece.block,
             self._position(),
             first,

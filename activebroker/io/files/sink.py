@@ -20,9 +20,9 @@ from activebroker.io.files.listing import is_stream, names_a_stream, shown
 from activebroker.io.files.output import Options, Output, exists, size_of
 from activebroker.io.files.sidecar import Layout, Sidecar, hidden, make_folder
 from activebroker.io.files.staged import Staged
-from activebroker.io.files.storage import Folder
+from activebroker.io.files.storage import STAGING, Folder
 from activebroker.io.files.streamed import Streamed
-from activebroker.io.sink import Refused, Sink
+from activebroker.io.sink import DivisibleSink, Refused, Sink
 from activebroker.io.url import FILE, Url
 
 ROLL_BYTES, ROLL_SECONDS = 128 << 20, 60.0
@@ -33,7 +33,7 @@ _LASTING = {
 }
 
 
-class FileSink(Sink):
+class FileSink(DivisibleSink):
     """Writes JSON Lines, JSON, CSV, TSV and Parquet; see docs/guide/connectors.md."""
 
     def __init__(self, url: Url) -> None:
@@ -65,6 +65,9 @@ class FileSink(Sink):
 
     def open(self, context: Context) -> bytes | None:
         self.close()
+        if self._writer[1] > 1 and (why := self._why_indivisible()):
+            text = f"{shown(self.url.path)} cannot have several writers, since {why}."
+            raise ConnectorFailed(text, cause="unsupported", path=shown(self.url.path))
         with self._opening():
             self._output = self._output_for(context)
             return self._output.open()
@@ -121,6 +124,20 @@ class FileSink(Sink):
         if output is not None:
             output.close()
 
+    def _why_indivisible(self) -> str:
+        if names_a_stream(self.url.path):
+            return "it writes to a pipe"
+        if not (self._options.fields or self.url.path.endswith(("/", os.sep))):
+            return "it writes one file at a time: give a folder, with / at the end"
+        if (mode := self.url.options.get("mode", "append")) != "append":
+            return f"several writers can only add files: leave out mode={mode}"
+        if not self._options.shared:
+            return "its files are on one machine: give shared=true if all places see them"
+        return ""
+
+    def _ordering_key(self) -> tuple[str, ...]:
+        return self._options.fields  # a folder with one writer gets fewer and larger files
+
     def _settings(self) -> Options:
         return self.url.settings(Options)
 
@@ -133,11 +150,8 @@ class FileSink(Sink):
 
     def _output_for(self, context: Context) -> Output:
         text, options = self.url.path, self._options
-        if options.fields:
-            from activebroker.io.files.segmented import Segmented  # slow to import
-
-            folder = Folder(Path(text).expanduser().absolute(), context.id)
-            return Segmented(folder, rolling(options), context)
+        if options.fields or self._writer[1] > 1:
+            return self._segmented(context)
         self._declare(is_pipe := is_stream(text))
         if is_pipe:
             return Streamed(text, options, context, self._streamed)
@@ -146,27 +160,41 @@ class FileSink(Sink):
             if options.format != "jsonl" and self._has_begun_lines(path, context):
                 compression = self.url.settings(Options).compression or "none"
                 options = replace(options, format="jsonl", compression=compression)
+            # A sink that shrinks to one writer must not refuse the files of its earlier writers.
+            was_divided = not self._why_indivisible() and (path / STAGING).is_dir()
             path /= f"part{options.suffix}"
+            if was_divided and not _has_begun(path, context):
+                return self._segmented(context)
         if is_folder or self._rolls:
             options = rolling(options)
         make_folder(path.parent)
         is_staged = options.roll_bytes or options.format == "parquet"
         return (Staged if is_staged else InPlace)(path, options, context)
 
+    def _segmented(self, context: Context) -> Output:
+        from activebroker.io.files.segmented import Segmented  # slow to import
+
+        folder = Folder(Path(self.url.path).expanduser().absolute(), context.id)
+        return Segmented(folder, rolling(self._options), context, has_peers=self._writer[1] > 1)
+
     def _has_begun_lines(self, folder: Path, context: Context) -> bool:
         """Whether an earlier release, which ignored the name of a folder, has begun this sink."""
         if "format" in self.url.options:
             return False
-        for name in ("part.jsonl", "part.jsonl.gz", "part.jsonl.zst"):
-            if hidden(folder / name, "sink").exists():
-                with closing(Sidecar(folder / name, context.id)) as sidecar:
-                    if (saved := sidecar.load()) is not None and saved.id == context.id:
-                        return True
-        return False
+        names = "part.jsonl", "part.jsonl.gz", "part.jsonl.zst"
+        return any(_has_begun(folder / name, context) for name in names)
 
     def _declare(self, is_pipe: bool) -> None:
         self.guarantee = "at least once" if is_pipe else "exactly once"
         self.portable = self._options.shared and not is_pipe
+
+
+def _has_begun(path: Path, context: Context) -> bool:
+    """Whether the sidecar of a path is this sink's."""
+    if not hidden(path, "sink").exists():
+        return False
+    with closing(Sidecar(path, context.id)) as sidecar:
+        return (saved := sidecar.load()) is not None and saved.id == context.id
 
 
 def _nearest(path: Path) -> Path:

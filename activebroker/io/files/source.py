@@ -12,13 +12,22 @@ from activebroker.core.errors import ConnectorFailed
 from activebroker.io.connector import Context
 from activebroker.io.failures import reading
 from activebroker.io.files.follower import Follower
-from activebroker.io.files.listing import Listing, is_stream, names_a_stream, shown, status
+from activebroker.io.files.listing import (
+    Listing,
+    is_stream,
+    names_a_stream,
+    names_several,
+    shown,
+    status,
+)
 from activebroker.io.files.pipe import Pipe
 from activebroker.io.files.reader import Demand, Feed, Options
 from activebroker.io.files.rotation import has_rotations
 from activebroker.io.files.sequence import FileSequence, order_of
+from activebroker.io.files.share import Share
 from activebroker.io.source import (
     ColumnarSource,
+    DivisibleSource,
     ExpectantSource,
     MeasurableSource,
     Position,
@@ -31,7 +40,7 @@ EXPECTED = 10.0  # seconds for which a followed file may be missing without a wo
 LOOK = 1.0  # seconds between two looks for that
 
 
-class FileSource(MeasurableSource, ColumnarSource, ExpectantSource):
+class FileSource(MeasurableSource, ColumnarSource, ExpectantSource, DivisibleSource):
     """Reads JSON Lines, JSON, CSV, TSV, Parquet and lines of text; see docs/guide/connectors.md."""
 
     def __init__(self, url: Url) -> None:
@@ -59,16 +68,20 @@ class FileSource(MeasurableSource, ColumnarSource, ExpectantSource):
             self._open(positions)
 
     def _open(self, positions: Mapping[str, Position]) -> None:
-        path = self.url.path
+        path, share = self.url.path, Share(*self._reader)
         try:
             self._declare(is_pipe := is_stream(path))
+            if share.readers > 1 and (is_pipe or self._options.follow):
+                text = f"{shown(path)} is a pipe or is followed. Read it at one place."
+                raise ConnectorFailed(text, cause="unsupported", path=shown(path))
             if is_pipe:
                 if self._pipe is None or not self._pipe.can_continue:
                     self._pipe = Pipe(path, self._options)
                 self._feed = self._pipe
+            elif self._options.follow:
+                self._feed = Follower(Listing(path), self._options, positions)
             else:
-                kind = Follower if self._options.follow else FileSequence
-                self._feed = kind(Listing(path), self._options, positions)
+                self._feed = FileSequence(Listing(path), self._options, positions, share)
         except OSError as error:
             if not (isinstance(error, PermissionError) or names_a_stream(path)):
                 raise
@@ -94,6 +107,21 @@ class FileSource(MeasurableSource, ColumnarSource, ExpectantSource):
             if found := self._feed.read(demand, timeout):
                 self._missing = ""
             return found
+
+    def _why_indivisible(self) -> str:
+        if names_a_stream(self.url.path):
+            return "it reads a pipe"
+        if not names_several(self.url.path):
+            return "it reads one file: if that is a folder, end its path with /"
+        if self._options.follow:  # the reader of the new name cannot know what was read
+            return "it follows files, and a second reader would repeat a file that is renamed"
+        if not self._options.shared:
+            return "its files are on one machine: give shared=true if all places see them"
+        return ""
+
+    def _owns(self, partition: str) -> bool:
+        share = Share(*self._reader)
+        return share.readers == 1 or partition == share.partition
 
     def _absence(self) -> str:
         if isinstance(self._feed, Follower) and (now := time.monotonic()) >= self._looked_at + LOOK:

@@ -38,6 +38,9 @@ class ObjectSink(FileSink):
         elif self._options.mode == "append":
             raise InvalidOption(f"Nothing can be appended to the object {url}. Write to a folder.")
 
+    def _why_indivisible(self) -> str:
+        return "it writes one object: give a folder, with / at the end" if self.only else ""
+
     def _settings(self) -> Options:
         return self._bucket.settings(Options)
 
@@ -50,7 +53,8 @@ class ObjectSink(FileSink):
         is_taken = only and options.mode == "create" and storage.has(only)
         if is_taken and not storage.has(f"{STAGING}/{context.id}/manifest"):
             raise _exists(storage.name + only)
-        return Segmented(storage, options if only else rolling(options), context, only)
+        options = options if only else rolling(options)
+        return Segmented(storage, options, context, only, has_peers=self._writer[1] > 1)
 
 
 class Prefix(Storage):

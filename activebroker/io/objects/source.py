@@ -26,17 +26,24 @@ from activebroker.io.connector import Context
 from activebroker.io.failures import reading
 from activebroker.io.files.formats import by_name
 from activebroker.io.files.identity import is_parquet
-from activebroker.io.files.listing import warn_of_folders
+from activebroker.io.files.listing import names_several, warn_of_folders
 from activebroker.io.files.parquet_folders import types_in
 from activebroker.io.files.parquet_reader import ParquetReader
 from activebroker.io.files.positions import Cursor
 from activebroker.io.files.reader import NO_RECORDS, Demand, Options, Piece, Reader
+from activebroker.io.files.share import Share
 from activebroker.io.files.text_reader import TextReader
 from activebroker.io.objects.ledger import ID, Ledger, ids
 from activebroker.io.objects.listing import Version, pages
 from activebroker.io.objects.object_file import ObjectFile
 from activebroker.io.objects.store import Bucket
-from activebroker.io.source import ColumnarSource, MeasurableSource, Position, Records
+from activebroker.io.source import (
+    ColumnarSource,
+    DivisibleSource,
+    MeasurableSource,
+    Position,
+    Records,
+)
 from activebroker.io.url import Url
 from predicate_extract import TRUE, Predicate
 
@@ -51,8 +58,8 @@ class ObjectOptions(Options, frozen=True):
     lateness: Annotated[float, Meta(ge=0, le=1e12)] = 3600.0
 
 
-class ObjectSource(MeasurableSource, ColumnarSource):
-    """Reads a key, a prefix or a pattern as one partition; see docs/guide/object-storage.md."""
+class ObjectSource(MeasurableSource, ColumnarSource, DivisibleSource):
+    """Reads a key, a prefix or a pattern; see docs/guide/object-storage.md."""
 
     guarantee = "exactly once"
 
@@ -63,15 +70,17 @@ class ObjectSource(MeasurableSource, ColumnarSource):
         self._predicate: Predicate = TRUE
         self._pool: ThreadPoolExecutor | None = None
         self._files: dict[bytes, ObjectFile] = {}
-        self._reader: Reader | None = None
+        self._current: Reader | None = None
         self._missed_at: float | None = None
 
     def open(self, context: Context, positions: Mapping[str, Position]) -> None:
         self.close()
-        self._type, self._ledger = context.type, Ledger(positions.get(""), self._options.lateness)
+        self._type, self._share = context.type, Share(*self._reader)
+        self._ledger = Ledger(positions.get(self._share.partition), self._options.lateness)
+        self._has_read = any(each and each.get("seq") for each in positions.values())
         self._connect()
         self._listing: Iterator[bool] | None = self._list()
-        self._listed_at = 0.0
+        self._listed_at, self._listed_count = 0.0, 0
         self._may_repeat = bool(self._ledger.at.plan)  # an earlier start may have come further
         self._awaited: Position = None  # has a plan that is not known to be committed
         self._measured: Future[Collection[str]] | None = None
@@ -87,6 +96,17 @@ class ObjectSource(MeasurableSource, ColumnarSource):
                 if file.error is not None:
                     raise ConnectorFailed(f"{file.error}. Run it again.", cause="unreadable")
 
+    def _why_indivisible(self) -> str:
+        if names_several(self.url.path):
+            return ""
+        return "it reads one object: if that is a prefix, end it with /"
+
+    def _owns(self, partition: str) -> bool:
+        return partition == Share(*self._reader).partition
+
+    def partitions(self) -> Sequence[str]:
+        return (self._share.partition,)
+
     def want(self, predicate: Predicate) -> None:
         self._predicate = predicate
 
@@ -95,13 +115,13 @@ class ObjectSource(MeasurableSource, ColumnarSource):
         return self._measured
 
     def read(self, timeout: float) -> Sequence[Records] | None:
-        ledger, options = self._ledger, self._options
+        ledger, options, partition = self._ledger, self._options, self._share.partition
         if self._measured is not None and (ledger.at.plan or ledger.due or not options.follow):
-            self._measured.set_result(("",))
+            self._measured.set_result((partition,))
             self._measured = None
         if self._listing is not None:
             if next(self._listing, False):
-                return [] if options.follow else [Records("", NO_RECORDS, ledger.position())]
+                return [] if options.follow else [Records(partition, NO_RECORDS, ledger.position())]
             self._listing = None
         elif self._awaited is not None:
             time.sleep(min(timeout, 0.005))
@@ -118,7 +138,7 @@ class ObjectSource(MeasurableSource, ColumnarSource):
             self._awaited = ledger.position()
             return [
                 Records(
-                    "",
+                    partition,
                     NO_RECORDS,
                     self._awaited,
                     urgent=True,
@@ -128,20 +148,20 @@ class ObjectSource(MeasurableSource, ColumnarSource):
         if not options.follow:
             return None
         pause = min(options.poll, 1) if self._measured else options.poll
-        pause = max(pause, len(ledger.listed) / LISTED)
+        pause = max(pause, self._listed_count / LISTED)
         if (left := self._listed_at + pause - time.monotonic()) <= timeout:
             self._listing = self._list()
         time.sleep(max(0, min(left, timeout)))
         return []
 
     def commit(self, positions: Mapping[str, Position]) -> None:
-        if positions.get("") == self._awaited:
+        if positions.get(self._share.partition) == self._awaited:
             self._awaited = None
 
     def close(self) -> None:
         if self._pool is not None:
             self._pool.shutdown(wait=False, cancel_futures=True)
-        self._pool, self._reader, self._files = None, None, {}
+        self._pool, self._current, self._files = None, None, {}
 
     def _connect(self) -> None:
         self._store = self._bucket.connect()
@@ -155,10 +175,11 @@ class ObjectSource(MeasurableSource, ColumnarSource):
             listed |= {each.id: each for each in page}
             if listed or number >= 10:  # else `open` reports a pattern that is misspelt
                 yield True
-        if not (listed or ledger.at.seq or self._options.follow):
+        if not (listed or self._has_read or self._options.follow):
             text = f"No object with content matches {self.url}. With follow=true, a source waits."
             raise ConnectorFailed(text, cause="no_file", path=str(self.url))
-        ledger.update(listed, began)
+        self._listed_count = len(listed)
+        ledger.update({id: e for id, e in listed.items() if self._share.has(e.key)}, began)
         if gone := sum(id not in listed for id in ids(ledger.at.plan)):
             self._missed_at = self._missed_at or time.monotonic()
             if time.monotonic() < self._missed_at + DOUBT:
@@ -188,15 +209,15 @@ class ObjectSource(MeasurableSource, ColumnarSource):
                     text += " Resume the source to continue with the objects that are there now."
                     raise ConnectorFailed(text, cause="replaced", path=origin) from None
                 log.warning("%s", text)
-        if piece.is_last or self._reader is None:
-            self._reader = None
+        if piece.is_last or self._current is None:
+            self._current = None
             ledger.advance()
         else:
             at.seq += len(piece.block) + piece.skipped
-            at.cursor, part = self._reader.cursor, min(1, self._reader.progress())
+            at.cursor, part = self._current.cursor, min(1, self._current.progress())
         left = (len(at.plan) // ID + len(ledger.due) - part) / max(1, len(ledger.listed))
         progress = None if self._options.follow else max(0, 1 - left)
-        place = "", piece.block, ledger.position(), first
+        place = self._share.partition, piece.block, ledger.position(), first
         return Records(
             *place,
             origin=origin,
@@ -209,13 +230,13 @@ class ObjectSource(MeasurableSource, ColumnarSource):
     def _piece(self, file: ObjectFile) -> Piece:
         try:
             with reading(file.name):
-                if self._reader is None:
+                if self._current is None:
                     given = cast(FileIO, file), file.name, self._ledger.at.cursor or Cursor("")
                     if file.is_parquet or is_parquet(*given[:2], self._options):
-                        self._reader = ParquetReader(*given)
+                        self._current = ParquetReader(*given)
                     else:
-                        self._reader = TextReader(*given, self._options)
-                return self._reader.read(
+                        self._current = TextReader(*given, self._options)
+                return self._current.read(
                     Demand(self._type, self._predicate, self._wanted_paths), final=True
                 )
         finally:

@@ -22,7 +22,7 @@ from activebroker.io.connector import Context
 from activebroker.io.postgresql import database
 from activebroker.io.postgresql.database import Database, described, explaining
 from activebroker.io.postgresql.table import LOCK, Table
-from activebroker.io.sink import Refused, Sink
+from activebroker.io.sink import DivisibleSink, Refused
 from activebroker.io.url import Url
 from activebroker.records.options import listed
 from activebroker.records.target import Unfit
@@ -76,7 +76,7 @@ class ParentWait:
         return True
 
 
-class PostgresSink(Sink):
+class PostgresSink(DivisibleSink):
     """Appends each event once; with `key`, it upserts and deletes."""
 
     guarantee = "exactly once"
@@ -107,6 +107,12 @@ class PostgresSink(Sink):
             self._table.check_guesses(context.type, options.guess)
             self._end()
         return mark
+
+    def _why_indivisible(self) -> str:
+        return "" if self._ordering_key() else "it appends rows in one order: give `key`"
+
+    def _ordering_key(self) -> tuple[str, ...]:
+        return tuple(listed(self._options.key))
 
     def _take_over(self) -> bytes | None:
         run = self._database.run

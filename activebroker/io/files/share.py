@@ -1,0 +1,31 @@
+"""The files or objects that one reader of a divided source reads."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from activebroker.filters.partitioned.shard import owner_of
+
+# Not `formats.PACKED`, which may grow.
+_LAST_DIGIT = re.compile(r"(.*)([0-9])(?<!\.bz2)([^0-9]*(?:\.bz2)?)", re.DOTALL)
+
+
+class Share(NamedTuple):
+    """Each reader is one partition. Positions depend on `has`, so its answers must never change."""
+
+    number: int = 0
+    readers: int = 1
+
+    @property
+    def partition(self) -> str:
+        return str(self.number) if self.readers > 1 else ""
+
+    def has(self, name: str) -> bool:
+        """Only the last digit goes to the readers in turn, and the rest is hashed. The whole number
+        would give one reader all round offsets and timestamps."""
+        if self.readers == 1:
+            return True
+        if found := _LAST_DIGIT.fullmatch(name):
+            name = f"{found[1]}{found[3]}/{found[2]}"
+        return owner_of(name, self.readers) == self.number
