@@ -6,7 +6,7 @@ from collections import defaultdict
 
 from activebroker.balancing.scaling import Sample
 from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER
-from activebroker.protocol.pools import StepLoad
+from activebroker.protocol.pools import SharedLoad, StepLoad
 
 
 def lag_of(steps: list[StepLoad], clock: float) -> float | None:
@@ -46,3 +46,24 @@ def sample_of(
             lag += now.queue_length * seconds / taken if taken else seconds
     is_blocked = steps[-1].is_blocked  # the merger
     return Sample(time, lag, tuple(map(tuple, loads.values())), is_blocked)
+
+
+def shared_sample(
+    load: SharedLoad, earlier: SharedLoad, seconds: float, time: float, clock: float
+) -> Sample | None:
+    """The same for a shared pool. An actor's load is its share of a CPU, since it also reads,
+    decodes and writes; or the share of time that its filters take, if these wait."""
+    places = load.assigned[: load.shares]
+    if not places or any(e not in load.actors or e not in earlier.actors for e in places):
+        return None
+    loads = []
+    for number, name in enumerate(places):
+        now, before = load.actors[name], earlier.actors[name]
+        busy = sum(own - before.busy_seconds.get(id, own) for id, own in now.busy_seconds.items())
+        share = min(1.0, max(busy, now.cpu_seconds - before.cpu_seconds) / seconds)
+        parts = len(range(number, load.shares, len(places)))
+        loads.append((share / parts,) * parts)
+    lag = 0.0 if load.oldest is None else clock - load.oldest
+    if load.unread and load.read > earlier.read:
+        lag = max(lag, load.unread * seconds / (load.read - earlier.read))
+    return Sample(time, max(lag, 0.0), tuple(loads), load.is_blocked)

@@ -14,6 +14,8 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 
+from msgspec.structs import replace as replace_field
+
 from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import CLOSING_GRACE, ORDER_TIMEOUT, REQUEST_TIMEOUT
@@ -63,12 +65,14 @@ from activebroker.directory.logs.replays import await_passed, locate_time, remin
 from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.graph import origins
 from activebroker.directory.pipelines.applier import Applier
+from activebroker.directory.placement.at_readers import ReaderPlacement
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.evacuation import Evacuation
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import Moves
 from activebroker.directory.placement.pools import Pools
 from activebroker.directory.placement.relief import Reliever
+from activebroker.directory.placement.shared_pools import spread
 from activebroker.directory.recovery import (
     catch_up,
     closed_parents,
@@ -151,6 +155,7 @@ from activebroker.protocol.requests import (
     Reconfigure,
     Relieve,
     ReportStatus,
+    Spread,
     StartReplay,
     Subscribe,
     SubscribeAcross,
@@ -168,6 +173,7 @@ from activebroker.protocol.sources import (
     CommitSource,
     DescribeConnector,
     ExpectSinks,
+    ListPartitions,
 )
 from activebroker.protocol.specs import Member
 from activebroker.protocol.states import ReadCheckpoint, ReadState
@@ -206,7 +212,9 @@ class Directory:
         self._leases = Leases(context)
         self._shared_objects = SharedObjects(context)
         self._groups = Groups(context)
-        self._sources = Sources(context)
+        self._pools = Pools(context)
+        self._sources = Sources(context, self._pools)
+        self._pools.sources = self._sources.all
         self._feeds = LetterFeeds(context, wiring, queue, self._sources)
         self._expected_sinks = ExpectedSinks(context, self._sources)
         self._connectors = Connectors(context, self._sources)
@@ -223,7 +231,7 @@ class Directory:
         self._placement = placement = SupplierPlacement(
             context, wiring, queue, self._moves, teardown, self._scheduler
         )
-        self._pools = Pools(context)
+        self._at_readers = ReaderPlacement(context, queue, self._moves, self._sources, self._whole)
         self._evacuation = Evacuation(context, queue, self._moves, self._scheduler, self._whole)
         self._derivations = Derivations(
             context, wiring, teardown, placement, self._leases, self._sources, self._pools
@@ -250,6 +258,7 @@ class Directory:
         self._pipelines = Applier(
             *(context, wiring, queue, teardown, self._checkpoints, placement, self._moves),
             *(self._derivations, self._upgrades, self._sources, self._obstacles.of),
+            *(self._pools, self._at_readers),
         )
         self._watermarks = Watermarks(context, wiring, self._sources, self._resumption)
         self._gatherer = Gatherer(context)
@@ -285,6 +294,8 @@ class Directory:
             done(None, error)
             return
         done = self._audit.noting(caller, body, done)
+        if isinstance(body, ReadLetters | ReplayLetters | DiscardLetters):
+            body = replace_field(body, channel=self.graph.reporter(body.channel))
         match body:
             case _ if isinstance(body, AccessRequest):
                 self._invitations.request(caller, body, done)
@@ -339,6 +350,8 @@ class Directory:
                 )
             case CommitSource():
                 self._sources.commit(body, done)
+            case ListPartitions():
+                done(self._sources.listed(body), None)
             case ReportAnswer():
                 answered(self.context, body, done)
             case ReportSpool():
@@ -420,6 +433,8 @@ class Directory:
             about = partial(self._membership.losses.roots_with, body.name)
         elif isinstance(body, ReadPipeline | ApplyPipeline):
             about = partial(self._pipelines.names, body)
+        elif isinstance(body, Spread):
+            about = partial(self._pools.names, body.pool)
         submit = partial(self._queue.submit, change, done, *how, about, not isinstance(body, Leave))
         if isinstance(body, Move):
             self._moves.before_its_turn(body, submit, done)
@@ -471,6 +486,8 @@ class Directory:
                 return start_replay(self.context, self._wiring, body)
             case Move():
                 return self._moves.move(body)
+            case Spread():
+                return spread(self.context, self._moves, self._sources, body)
             case Offload():
                 return self._moves.offload(body)
             case Relieve():
@@ -486,9 +503,9 @@ class Directory:
             case ApplyPipeline():
                 return self._pipelines.apply(body)
             case Reconfigure():
-                return reconfigure(
-                    self.context, self._wiring, self._placement, body, self._upgrades
-                )
+                parts = self.context, self._wiring, self._placement
+                change = reconfigure(*parts, body, self._upgrades)
+                return self._at_readers.changing(body.channel, change, body.patience)
 
     def tick(self, silent: Iterable[str] = ()) -> None:
         """Called several times a second, with the peers that are about to be declared dead."""
@@ -501,6 +518,7 @@ class Directory:
         self.tables.keys.review()
         self._shared_objects.review()
         self._pools.review()
+        self._at_readers.review()
         for each in self._wiring.pushdown.bursts.ended():
             narrow, obstacle = self._wiring.pushdown.update(each), self._whole(root := each.root)
             self._queue.submit(
@@ -601,6 +619,10 @@ class Directory:
     def _obstacle(self, body: ChangeRequest) -> Obstacle:
         if isinstance(body, ReadPipeline | ApplyPipeline):
             return partial(self._pipelines.obstacle, body)
+        if isinstance(body, Spread):
+            closings = map(CloseChannel, self._pools.names(body.pool))
+            obstacles = [self._obstacle(each) for each in closings]
+            return lambda: next(filter(None, (each() for each in obstacles)), None)
         return partial(self._obstacles.of, body)
 
     def told(self, source: str, body: ToDirectory) -> None:

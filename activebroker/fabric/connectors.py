@@ -8,8 +8,9 @@ import math
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from os import PathLike
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from activebroker.core.errors import (
     UnknownPlace,
     check_text,
 )
-from activebroker.core.names import fitted, is_feed
+from activebroker.core.names import fitted, is_feed, pool_of
 from activebroker.core.timeouts import (
     CHANNEL_RETURN_TIMEOUT,
     CLOSE_TIMEOUT,
@@ -34,10 +35,21 @@ from activebroker.core.timeouts import (
 )
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES
 from activebroker.events import EventType, describe
+from activebroker.fabric.actor_place import RAY, ActorPlace
 from activebroker.fabric.dead_letters import DeadLetters, written_so_far
+from activebroker.fabric.filter_handle import move_filter
+from activebroker.fabric.requests.division import (
+    Several,
+    key_of,
+    places_of,
+    readers_of,
+    shard_count,
+    why_undivided,
+)
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.shutdown import Closeable, LateCloseable, time_left, within
+from activebroker.filters.partitioned.shard import Exchange, Shard
 from activebroker.filters.shipping.system_envelopes import pack_sink
 from activebroker.io import Connector, Sink, Source, Url
 from activebroker.io.paced_sink import PacedSink
@@ -46,8 +58,8 @@ from activebroker.io.url import VARIABLE, identity
 from activebroker.protocol.gaps import ReadGaps
 from activebroker.protocol.pipelines import Step
 from activebroker.protocol.requests import CloseChannel, Derive
-from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
-from activebroker.protocol.specs import ConnectorSpec
+from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector, Readers
+from activebroker.protocol.specs import ConnectorSpec, Partitioning
 from activebroker.protocol.status import ConnectorStatus
 from activebroker.runtime import Gap
 from activebroker.runtime.connectors import factory
@@ -56,6 +68,8 @@ from activebroker.runtime.consume.backlog import gap_of
 log = logging.getLogger(__name__)
 FIRST_LOOK, LAST_LOOK = 0.002, 0.1  # seconds between two looks at its status
 LONGEST_CLOSE = 30 * 86400.0  # seconds; the timeout of a request is finite
+SEVERAL = "several places"  # in a default name, which does not depend on them
+T = TypeVar("T")
 Given = str | PathLike[str] | Connector
 
 
@@ -144,11 +158,31 @@ class SourceHandle(_Handle):
         self._change(paused=False)
         self._raise(self._started())
 
-    def move(self, to: str, *, timeout: float = 30.0) -> None:
-        """Continue at another broker. Raises UnknownPlace, MoveFailed, DeadlineExceeded."""
+    def move(self, to: str | Several, *, timeout: float = 30.0) -> None:
+        """Continue at another broker. A source that was added at several places takes any others.
+        Raises UnknownPlace, InvalidOption, MoveFailed, DeadlineExceeded."""
+        if not isinstance(to, str):
+            self._spread(to, timeout)
+            return
         check_text(to, "to")
         self._change(place=to)
         self._until(lambda each: each.at == to and each.state != "starting", timeout, "moved")
+
+    def _spread(self, to: Several, timeout: float) -> None:
+        places = places_of(to, self.name, self._membership.protocol)
+        if not self._status().places:
+            raise InvalidOption(
+                f"Source {self.name!r} has one reader: add it with a list of brokers or a "
+                "RayPlace, or apply its pipeline with at=."
+            )
+        _at(self._membership, to, lambda at: self._change(place=at, readers=places))
+
+        def has_moved(status: ConnectorStatus) -> bool:
+            own = {pool_of(each) if places.pool else each for each in status.places}
+            wanted = {places.pool.name} if places.pool else {*places.brokers}
+            return own <= wanted and status.state != "starting"
+
+        self._until(has_moved, timeout, "moved")
 
     def wait(self, timeout: float | None = None) -> None:
         """Wait until the source has ended, and all its events are acknowledged.
@@ -197,9 +231,13 @@ class SinkHandle(_Handle):
         """Return the ranges of events that the sink may lack or repeat, as `Channel.gaps` does."""
         return [gap_of(each) for each in self._membership.request(ReadGaps(self.name))]
 
-    def move(self, to: str, *, timeout: float = 30.0) -> None:
-        """Continue at another broker. Raises UnknownPlace, MoveFailed."""
-        self._membership.move(self.name, to, timeout)
+    def move(self, to: str | Several, *, timeout: float = 30.0) -> None:
+        """Continue at another broker. The shards of a divided sink take several places.
+        Raises UnknownPlace, MoveFailed."""
+        if isinstance(to, str):
+            self._membership.move(self.name, to, timeout)
+        else:
+            move_filter(self._membership, self.name, to, timeout)
 
     def wait(self, timeout: float | None = None) -> None:
         """Wait until its channel is closed, and the output is complete.
@@ -278,7 +316,9 @@ class _SinkRelease(LateCloseable):
             with suppress(DeadlineExceeded), within(time_left(PUBLISH_TIMEOUT) / 2):
                 self._sink._await_letters(None)  # else the next run writes them
             with suppress(Closed, UnknownConnector):
-                if output := OUTPUTS.get(self._sink._status().id):
+                status = self._sink._status()
+                shards = (f"{status.id[:-1]}{n}" for n in range(len(status.places)))
+                for output in filter(None, map(OUTPUTS.get, {status.id, *shards})):
                     output.roll_early()
         self._sink._forget()
 
@@ -294,7 +334,7 @@ def add_source(
     channel: str,
     type: EventType,
     given: Given,
-    at: str | None,
+    at: str | Several | None,
     name: str | None,
     paused: bool,
     keep: bool,
@@ -304,10 +344,16 @@ def add_source(
     for flag, value in (("paused", paused), ("keep", keep)):
         if not isinstance(value, bool):
             raise InvalidOption(f"{flag} is True or False, got {value!r}.")
+    several, places, at = at, *_places(membership, at, name or "source")
     source, url = connector_of(given, options, at, "source")
-    spec = _spec(membership, f"{channel}.from", name, source, url, at, type)
+    spec = _spec(
+        membership, f"{channel}.from", name, source, url, at and (SEVERAL if places else at), type
+    )
+    readers = places and readers_of(_divisible(source, "Source"), places)
     adding = AddSource(channel, spec, describe(type), membership.node, at, paused, keep)
-    added = _added(membership, spec, source, at, lambda: membership.request(adding))
+    adding = replace(adding, readers=readers)
+    add = partial(_at, membership, several, lambda _: membership.request(adding))
+    added = _added(membership, spec, source, at, add)
     handle = SourceHandle(membership, spec.name, channel)
     if at is None:
         membership.objects.remember_connector(spec.name, _SourceRelease(handle))
@@ -323,19 +369,32 @@ def add_sink(
     channel: str,
     type: EventType,
     given: Given,
-    at: str | None,
+    at: str | Several | None,
     name: str | None,
     options: Mapping[str, Any],
 ) -> SinkHandle:
     """See `Channel.add_sink`."""
+    several, places, at = at, *_places(membership, at, name or "sink")
     sink, url = connector_of(given, options, at, "sink")
-    spec = _spec(membership, f"{channel}.to", name, sink, url, at, None)
+    spec = _spec(
+        membership, f"{channel}.to", name, sink, url, at and (SEVERAL if places else at), None
+    )
     envelope = pack_sink(type, key=membership.signing_key, paced=is_paced(sink))
     is_embedded = membership.address is None
     lease = None if at is not None or is_embedded else CHANNEL_RETURN_TIMEOUT  # time to join again
     place = at or CONSUMER
     adding = Derive(channel, spec.name, envelope, place, membership.node, lease, sink=spec)
-    is_new = _added(membership, spec, sink, at, lambda: membership.request(adding)).later is None
+    if places is not None:
+        if (key := key_of(_divisible(sink, "Sink"), type)) is None:
+            raise InvalidOption(
+                f"Sink {sink.url} cannot run at several places, since its key is no field of "
+                "strings or numbers: name one broker."
+            )
+        shard = Shard(spec.name, 0, shard_count(places), (Exchange(key),))
+        spread = Partitioning(places.brokers, shard.count)
+        adding = replace(adding, shard=shard, partitioning=spread, pool=places.pool)
+    add = partial(_at, membership, several, lambda _: membership.request(adding))
+    is_new = _added(membership, spec, sink, at, add).later is None
     handle = SinkHandle(membership, spec.name, channel)
     if at is None or is_embedded:
         completes = not (is_embedded and membership.is_durable)
@@ -344,6 +403,31 @@ def add_sink(
         handle.close(discard=True)
         handle._raise(failed)
     return handle
+
+
+def _places(
+    membership: Membership, at: str | Several | None, subject: str
+) -> tuple[Readers | None, str | None]:
+    """The places if they are several, and the name of the first."""
+    if at is None or isinstance(at, str):
+        return None, at
+    places = places_of(at, subject, membership.protocol)
+    return places, next(iter(places.brokers), RAY)
+
+
+def _at(membership: Membership, places: object, ask: Callable[[str], T]) -> T:
+    """Make a request, which may have to wait for actors, with the name of the first place."""
+    if isinstance(places, ActorPlace):
+        return membership.at_place(places, ask)
+    return ask(places[0] if isinstance(places, list | tuple) else str(places))
+
+
+def _divisible(connector: Connector, kind: str) -> Connector:
+    if why := why_undivided(connector):
+        raise InvalidOption(
+            f"{kind} {connector.url} cannot run at several places, since {why}. Name one broker."
+        )
+    return connector
 
 
 def is_paced(sink: Connector) -> bool:
@@ -363,7 +447,10 @@ def adopt(membership: Membership, step: Step) -> str:
     Returns why its first attempt has failed, if it has."""
     name, channel, is_embedded = step.name, step.parents[0], membership.address is None
     handle: SourceHandle | SinkHandle
+    if step.shard is not None and step.shard.number:
+        return ""  # the first shard stands for all
     if step.kind == "sink":
+        name = name if step.shard is None else step.shard.whole
         handle = SinkHandle(membership, name, channel)
         if is_embedded:
             release = _SinkRelease(handle, completes=not membership.is_durable)

@@ -14,6 +14,7 @@ from activebroker.core.errors import InvalidOption, InvalidSubscription, check_t
 from activebroker.core.generics import T
 from activebroker.core.timeouts import PUBLISH_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.events import Event, EventType
+from activebroker.fabric.actor_place import ActorPlace
 from activebroker.fabric.callbacks.signature import check_callback
 from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, add_source
 from activebroker.fabric.requests import consumer_groups
@@ -138,7 +139,7 @@ class Endpoints(Generic[T]):
         source: str | PathLike[str] | Source,
         /,
         *,
-        at: str | None = None,
+        at: str | Sequence[str] | ActorPlace | None = None,
         name: str | None = None,
         paused: bool = False,
         keep: bool = False,
@@ -155,6 +156,9 @@ class Endpoints(Generic[T]):
         it, and logs a warning. With `keep`, its streams stay open when it has ended, as for
         `supplier`.
 
+        With a list of brokers or a `RayPlace`, its partitions or files are divided among these;
+        see docs/guide/scaling.md.
+
         Raises InvalidOption, UnknownPlace, NameTaken, Closed, and ConnectorFailed if it cannot
         begin. A server that is away is retried, and shown in its `status`.
         """
@@ -166,14 +170,15 @@ class Endpoints(Generic[T]):
         sink: str | PathLike[str] | Sink,
         /,
         *,
-        at: str | None = None,
+        at: str | Sequence[str] | ActorPlace | None = None,
         name: str | None = None,
         **options: Any,
     ) -> SinkHandle:
         """Write this channel's events to a file, a topic or another system.
 
         `sink` is a path, a URL, or an `activebroker.io.Sink`. While it is slow or away, suppliers
-        wait. The other arguments and the errors are those of `add_source`.
+        wait. At several places, each writes the events of some of the sink's keys, or else of some
+        suppliers. The other arguments and the errors are those of `add_source`.
         """
         return add_sink(self._membership, self.name, self.type, sink, at, name, options)
 

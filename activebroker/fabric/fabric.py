@@ -243,6 +243,8 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         pipeline: Callable[[Fabric], object],
         *,
         name: str | None = None,
+        at: str | Sequence[str] | ActorPlace | None = None,
+        groups: int | None = None,
         dry_run: bool = False,
         prune: bool = False,
         timeout: float | None = None,
@@ -256,6 +258,11 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         default. Steps are matched with those of the last revision by their names, and keep their
         states. Each event passes the old versions of the changed steps, or the new ones. See
         docs/guide/pipelines.md.
+
+        `at` is a list of brokers or a `RayPlace`, for all steps without a place of their own; by
+        default, that of the last revision. Sources, keyed steps and sinks are divided among these
+        places, into `groups` shards: by default one for each broker, or for each of up to 16
+        actors. The result's `serial` names the steps that are not; see docs/guide/scaling.md.
 
         With `dry_run` nothing is changed. A revision that drops a state, a log or a source's
         positions needs `prune`. `timeout` is for each phase, in which earlier events have to pass
@@ -272,7 +279,8 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         """
         from activebroker.fabric.pipelines import application
 
-        return application.apply(self, pipeline, name, dry_run, prune, timeout, shadow, backfill)
+        options = dry_run, prune, timeout, shadow, backfill, at, groups
+        return application.apply(self, pipeline, name, *options)
 
     def await_backfills(self, timeout: float | None = None) -> None:
         """Wait until the backfills of this process have ended, and their filters are at their own

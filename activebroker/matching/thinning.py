@@ -54,8 +54,10 @@ def thinned(
     need: Tracked | Paced,
     by_seq: bool,
     in_set: Callable[[PredicateSet, Batch], Ints | None] | None = None,
+    own: Ints | None = None,
 ) -> list[Piece]:
-    """`by_seq`: as for `split`. `in_set` evaluates a predicate set."""
+    """`by_seq`: as for `split`. `in_set` evaluates a predicate set. A shard wants only its `own`
+    rows."""
     batch = chunk.batch
     read = [] if is_progress(batch) else [_times(batch, clock) for clock in need.clocks]
     clocks = [each for each in read if each is not None]
@@ -68,6 +70,8 @@ def thinned(
     rows, any_of = rows_for(batch, need.wanted), need.wanted.any_of
     if any_of and in_set and (found := in_set(any_of, batch)) is not None:
         rows = found if rows is None else np.intersect1d(rows, found)
+    if own is not None:
+        rows = own if rows is None else np.intersect1d(rows, own, assume_unique=True)
     if rows is None:
         return [(chunk, lead(0))]
     spare = np.zeros(len(batch), np.bool_)

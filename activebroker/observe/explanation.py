@@ -80,6 +80,8 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
     table.add_row("runs at", plain(f"{channel.at} ({runs})"))
     if channel.instead:
         table.add_row("why elsewhere", plain(channel.instead))
+    if channel.serial:
+        table.add_row("why serial", plain(channel.serial))
     if channel.ended:
         table.add_row("ended", plain(channel.ended))
     heading = Text.assemble(

@@ -99,6 +99,8 @@ class Channel(msgspec.Struct, frozen=True):
     gaps: list[GapRecord] = []
     why_python: str | None = None  # empty if its filter runs on columns; None if that is unknown
     other_versions: dict[str, str] = {}  # by node of its filter, how its packages differ
+    shard_of: str = ""  # the divided step of which it is a part
+    serial: str = ""  # why its pipeline has not divided it
 
     @property
     def shown_predicate(self) -> str:

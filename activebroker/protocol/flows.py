@@ -43,6 +43,7 @@ class FlowOpened(Message, frozen=True):
     window: Count = FLOW_CREDIT_BYTES  # the credit with which it begins
     elastic: bool = False  # the inlet sizes the window by its pace
     passed: Offsets = {}  # by a filter that resumes, while it was folded and took no checkpoints
+    rereads: bool = False  # see `FlowSpec`: other flows may have brought some of its events
 
 
 class Share(msgspec.Struct, array_like=True, gc=False):

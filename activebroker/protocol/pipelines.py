@@ -13,12 +13,17 @@ from msgspec.structs import replace
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.filters.partitioned.shard import Shard
+from activebroker.protocol.pools import PoolSpec
+from activebroker.protocol.sources import Readers
 from activebroker.protocol.specs import ConnectorSpec, LogSpec, Partitioning, Since
 
 FORMAT = 1
 REVISION = "revision"  # the kind of the records, which belong to no channel
 KEPT_REVISIONS = 10  # of each pipeline
 ANYWHERE = "any broker"  # the place of a step that names none
+POOL = "its pool"
+READERS = "the readers"  # of a divided source; see `directory/placement/at_readers.py`
 BACK_TO = "back to "  # with a number, it begins the summary of a rollback
 
 Kind = Literal["filter", "table", "log", "sink", "source"]
@@ -43,6 +48,11 @@ class Step(msgspec.Struct, frozen=True):
     paused: bool = False  # this and the next as in `AddSource`
     keep: bool = False
     stands_in: bool = False  # it forwards all events, and continues the count of a removed step
+    shard: Shard | None = None  # this and the next as in `Derive`
+    gathers: bool = False
+    readers: Readers | None = None  # of a source
+    pool: PoolSpec | None = None  # in which it runs, at `POOL`
+    serial: str = ""  # why all its events pass one place, although it was given several
 
     @property
     def is_union(self) -> bool:
@@ -65,6 +75,7 @@ class Revision(msgspec.Struct, frozen=True):
     error: str = ""  # why a step could not be added, or a source or a sink has failed to start
     format: int = FORMAT
     table_steps: tuple[Step, ...] = ()  # each of the `tables`, followed by its source if it has one
+    place: Readers | None = None  # for all steps without one; its `count` is that of shards
 
     @property
     def has_worked(self) -> bool:

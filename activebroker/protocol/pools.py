@@ -21,6 +21,7 @@ class PoolSpec(msgspec.Struct, frozen=True):
     least: Actors = 1
     most: Actors = 1
     idle: float = 30.0  # seconds of low load after which actors are given back
+    shared: bool = False  # by the steps of a pipeline, or the parts of a source or a sink
 
     def is_like(self, other: PoolSpec) -> bool:
         """Whether both ask for the same, whatever their names."""
@@ -45,11 +46,32 @@ class StepLoad(msgspec.Struct, frozen=True):
     is_async: bool = False
 
 
+class ActorLoad(msgspec.Struct, frozen=True):
+    """An actor's counters, in seconds since its start."""
+
+    cpu_seconds: float
+    busy_seconds: dict[int, float]  # by stage, of the filters that take turns
+
+
+class SharedLoad(msgspec.Struct, frozen=True):
+    """The load of a shared pool."""
+
+    assigned: tuple[str, ...]  # the actors of the last `Spread`
+    is_spread: bool  # all steps are where that request would put them
+    shares: int  # the most parts that any of its steps has
+    actors: dict[str, ActorLoad] = {}  # those that have answered
+    oldest: float | None = None  # when the oldest waiting event was published
+    unread: int = 0  # records that wait at its sources
+    read: int = 0  # and that those have read
+    is_blocked: bool = False  # a sink or a consumer takes no more
+
+
 class PoolLoad(msgspec.Struct, frozen=True):
     spec: PoolSpec
     status: PoolStatus
     steps: list[StepLoad] = []  # empty unless its filter has key groups
     occupied: list[str] = []  # the actors with a stage
+    shared: SharedLoad | None = None  # instead of `steps`
 
 
 class SyncPools(Request, frozen=True):

@@ -9,6 +9,7 @@ import msgspec
 from activebroker.core.errors import TEXT
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.filters.shipping.delta import Delta
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.bookmarks import Bookmark
@@ -33,6 +34,7 @@ from activebroker.protocol.sources import (
     CommitSource,
     DescribeConnector,
     ExpectSinks,
+    ListPartitions,
 )
 from activebroker.protocol.specs import (
     NOWHERE,
@@ -273,6 +275,9 @@ class Derive(Request, frozen=True):
     partial: Envelope | None = None  # aggregates at the suppliers; `envelope` merges its results
     pool: PoolSpec | None = None  # its actors are the places; `at` only describes it
     from_spools: tuple[str, ...] = ()  # with `again`: see `ChannelInfo`
+    # With a `partitioning`, it stands for all shards of a sink, and `name` for the whole.
+    shard: Shard | None = None
+    gathers: bool = False  # it is the union of a step's shards, and is fed once it has a consumer
 
     answer = ChannelInfo
 
@@ -290,6 +295,14 @@ class Move(Request, frozen=True):
     patience: float
     others: tuple[str, ...] = ()  # further brokers, for a partitioned filter
     pool: PoolSpec | None = None  # see `Derive`
+
+
+class Spread(Request, frozen=True):
+    """Divide all that runs in a shared pool among these of its actors."""
+
+    pool: str
+    actors: tuple[str, ...]
+    patience: float  # of each move
 
 
 class Reconfigure(Request, frozen=True):
@@ -332,6 +345,7 @@ class ApplyPipeline(Request, frozen=True):
     replaced: tuple[str, ...] = ()  # steps that are removed, and then added
     moved: tuple[str, ...] = ()  # steps that go to the place which the revision names
     resized: tuple[str, ...] = ()  # tables that keep their rows, with another `max_bytes`
+    heirs: dict[str, str] = {}  # new shards, each with the removed step whose keys it takes over
 
 
 class Offload(Request, frozen=True):
@@ -455,6 +469,7 @@ Question = (
     | ReadAligned
     | DescribeFilter
     | CommitSource
+    | ListPartitions
     | ReportSpool
     | ReportAnswer
     | DescribeConnector
@@ -481,6 +496,7 @@ ChangeRequest = (
     | Derive
     | StartReplay
     | Move
+    | Spread
     | Offload
     | Relieve
     | Distribute

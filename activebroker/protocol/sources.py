@@ -6,9 +6,11 @@ from typing import Annotated
 
 import msgspec
 
+from activebroker.core.names import fitted
 from activebroker.events import TypeDescription
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.letters import MOST_LETTERS, Letter
+from activebroker.protocol.pools import PoolSpec
 from activebroker.protocol.specs import ConnectorSpec, Count, Request
 from activebroker.protocol.status import Activity, ConnectorStatus
 
@@ -30,6 +32,14 @@ class Cursor(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, stream=stream) if self.stream == NEW else self
 
 
+class Readers(msgspec.Struct, frozen=True):
+    """The places among which a source's partitions are divided. It is stored."""
+
+    brokers: tuple[str, ...] = ()
+    pool: PoolSpec | None = None  # instead of those
+    count: Count = 0  # if its positions hold for only one number of readers; else one at each place
+
+
 class SourceAdded(msgspec.Struct, frozen=True):
     id: str
     warning: str = ""  # for the user
@@ -46,6 +56,7 @@ class AddSource(Request, frozen=True):
     paused: bool = False
     keep: bool = False  # its streams get no end when it has ended
     again: bool = False  # its process has joined again: only find it
+    readers: Readers | None = None  # then `at` is the first place
 
     answer = SourceAdded
 
@@ -58,6 +69,7 @@ class ChangeSource(Request, frozen=True):
     paused: bool | None = None  # False also restarts one that has finished or failed
     place: str | None = None  # a broker; empty: its process leaves
     removed: bool = False
+    readers: Readers | None = None  # as in `AddSource`
 
 
 class CommitSource(Request, frozen=True):
@@ -74,6 +86,18 @@ class CommitSource(Request, frozen=True):
     gaps: tuple[GapRecord, ...] = ()
 
     answer = int
+
+
+class ListPartitions(Request, frozen=True):
+    """A reader has opened further partitions. Answer whether each reader of its source has opened
+    its first ones, and whether one of them has these `foreign` ones."""
+
+    name: str
+    run: int
+    own: tuple[str, ...] = ()
+    foreign: tuple[str, ...] = ()
+
+    answer = bool
 
 
 class DescribeConnector(Request, frozen=True):
@@ -102,6 +126,17 @@ class StartSource(Request, frozen=True):
     cursors: dict[str, Cursor]
     keep: bool = False
     restore_era: int = 0  # see `Root.restore_era`
+    reader: tuple[Count, Count] = (0, 1)  # its number, and how many share the partitions
+
+
+def supplier_of(source: str, partition: str) -> str:
+    """The name of a partition's supplier."""
+    return fitted(f"{source}/{partition}") if partition else source
+
+
+def reader_id(source: str, number: int) -> str:
+    """The id under which a reader of the source with this id reports."""
+    return f"{source}/{number}" if number else source
 
 
 class StopSource(Request, frozen=True):

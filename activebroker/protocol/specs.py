@@ -14,6 +14,7 @@ from activebroker.core.reuse import Reused
 from activebroker.core.timeouts import HEARTBEAT, LONGEST_HEARTBEAT
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.filters.shipping.lineage import Version
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.versions import OLDEST_PROTOCOL, PROTOCOL_VERSION
@@ -124,6 +125,7 @@ class FilterInfo(msgspec.Struct, frozen=True):
     dormant: bool = False  # it runs nowhere, until it is upgraded
     digests: tuple[int, ...] | None = None  # with an outline; see `shipping/delta.py`
     closed_parents: tuple[str, ...] = ()  # which it has outlived; they are not among `parents`
+    divided: str = ""  # the step of which it is a shard, or the union of all shards
 
 
 class Partitioning(msgspec.Struct, frozen=True):
@@ -160,6 +162,11 @@ class ConnectorSpec(msgspec.Struct, frozen=True):
 
     def __repr__(self) -> str:
         return f"<connector {self.name!r} of {self.url}>"
+
+
+def of_shard(sink: ConnectorSpec, shard: Shard) -> ConnectorSpec:
+    """One shard of a sink. It has marks and transactions of its own."""
+    return msgspec.structs.replace(sink, name=shard.name, id=f"{sink.id}s{shard.number}")
 
 
 class LogInfo(msgspec.Struct, frozen=True):
@@ -259,6 +266,8 @@ class FlowSpec(msgspec.Struct, frozen=True):
     # Where the latest watermark at or below the subscriber begins. It would lag if it began among
     # thinned events, so a batch that is sent again is thinned only after these offsets.
     thins_after: Offsets = {}
+    shard: Shard | None = None  # the subscriber is one, and needs only its own rows
+    rereads: bool = False  # it may come from a stage at a reader: see `placement/at_readers.py`
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

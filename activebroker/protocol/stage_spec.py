@@ -11,6 +11,7 @@ from activebroker.events import Batch
 from activebroker.filters import Envelope
 from activebroker.filters.event_time.output_watermark import Disorder
 from activebroker.filters.event_time.progress import is_progress
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.protocol.roles import FilterRole, PartRole, RelayRole, Role
 from activebroker.protocol.specs import Checkpoint, Horizon, Offsets, is_foreign
 from predicate_extract.algebra.projection import Projection
@@ -38,6 +39,8 @@ class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
     # See `directory/model/result_order.py`:
     below_aligned: bool = False
     disorder: tuple[Disorder, ...] = ()
+    shard: Shard | None = None  # the stage drops the rows of other shards, if it is sent any
+    rereads: bool = False  # it may run at a reader, which commits what has passed it
 
 
 class Savepoint(msgspec.Struct, frozen=True):
@@ -86,7 +89,9 @@ class StageSpec(msgspec.Struct, frozen=True):
     @property
     def known_as(self) -> str:
         """The channel under whose name its failures are reported."""
-        return self.role.part.whole if isinstance(self.role, PartRole) else self.channel
+        if isinstance(self.role, PartRole):
+            return self.role.part.whole
+        return self.channel if self.input.shard is None else self.input.shard.whole
 
     @property
     def makes(self) -> str:

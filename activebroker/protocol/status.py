@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from activebroker.core.deprecated import former_field
@@ -131,13 +133,31 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     run: int = 0  # of a source: see `StartSource`; 0 while it runs nowhere
 
 
+# Of the parts of a connector, the first of these states that any has is that of the whole.
+_STATES = "failed", "retrying", "starting", "running", "waiting", "paused", "closed", "finished"
+
+
+def combined(parts: Sequence[Activity]) -> Activity:
+    """What the readers of a source, or the shards of a sink, do together."""
+    first = min(parts, key=lambda each: (_STATES.index(each.state), not each.error))
+    counters = "failed", "written", "read", "parsed", "partitions"
+    sums = {name: sum(getattr(each, name) for each in parts) for name in counters}
+    lags = [each.lag for each in parts if each.lag is not None]
+    shares = [each.progress for each in parts if each.progress is not None]
+    progress = sum(shares) / len(shares) if shares else None
+    return msgspec.structs.replace(
+        first, **sums, lag=sum(lags) if lags else None, progress=progress
+    )
+
+
 class ConnectorStatus(Activity, frozen=True, kw_only=True):
     name: str
     kind: str  # source or sink
     channel: str
     url: str
-    at: str
+    at: str  # the first of its `places`
     id: str
+    places: tuple[str, ...] = ()  # of its readers or shards, if it is divided
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
@@ -256,6 +276,8 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     devices: list[DeviceStatus] = []  # absent ones first, by the length of their absence
     gaps: list[GapRecord] = []  # that have arisen in this channel, oldest first
     other_versions: dict[str, str] = {}  # by node of its filter, how its packages differ
+    shard_of: str = ""  # the divided step of which it is a part
+    serial: str = ""  # why its pipeline has not divided it
 
 
 class MoveStatus(msgspec.Struct, frozen=True):

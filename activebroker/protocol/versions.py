@@ -20,6 +20,7 @@ import msgspec
 PROTOCOL_VERSION = 30
 OLDEST_PROTOCOL = 29  # that of the release before
 FIRST_PROTOCOL = 29  # earlier ones agree on no version, and store none
+SHARDS = 30  # from which sources and steps may be divided
 STATE_STORE = 30  # from which states may have runs, output may be a block, and blocks may be files
 
 
@@ -92,6 +93,37 @@ ADDITIONS: dict[str, Added] = {
     "Snapshot.blobs": Added(30, ignorable=True),
     "FetchBlobs": Added(30),
     "BlobsSent": Added(30),
+    "Shard": Added(30, ignorable=True),
+    "Exchange": Added(30, ignorable=True),
+    "FlowSpec.shard": Added(30, ignorable=True),
+    "FlowSpec.rereads": Added(30, ignorable=True),
+    "FlowOpened.rereads": Added(30, ignorable=True),  # such a subscription is refused
+    "InputSpec.shard": Added(30),
+    "InputSpec.rereads": Added(30, ignorable=True),
+    "Findings.is_independent": Added(30, ignorable=True),
+    "Derive.shard": Added(30),
+    "Derive.gathers": Added(30),
+    "Step.shard": Added(30),
+    "Step.gathers": Added(30),
+    "Step.readers": Added(30),
+    "Step.serial": Added(30, ignorable=True),
+    "ChannelStatus.serial": Added(30, ignorable=True),
+    "ChannelStatus.shard_of": Added(30, ignorable=True),
+    "FilterInfo.divided": Added(30, ignorable=True),
+    "Step.pool": Added(30),
+    "Revision.place": Added(30),
+    "ApplyPipeline.heirs": Added(30),
+    "Readers": Added(30),
+    "AddSource.readers": Added(30),
+    "ChangeSource.readers": Added(30),
+    "StartSource.reader": Added(30),
+    "ListPartitions": Added(30),
+    "ConnectorStatus.places": Added(30, ignorable=True),
+    "Spread": Added(30),
+    "PoolSpec.shared": Added(30),
+    "PoolLoad.shared": Added(30),
+    "SharedLoad": Added(30),
+    "ActorLoad": Added(30),
     "activebroker/storage/database.py=5": Added(STATE_STORE),
     "activebroker/filters/state/format.py=2": Added(STATE_STORE),
     "activebroker/filters/state/parts.py=3": Added(STATE_STORE),

@@ -198,6 +198,7 @@ class EffectDispatcher:
         if (earlier := self._sinks.get(stage.role.sink.id)) is not None:
             earlier.mute()
         target = self._sinks[stage.role.sink.id] = SinkTarget(
-            stage.role.sink, payload.input, place, self._driver.post, stage.role.is_new
+            *(stage.role.sink, payload.input, place, self._driver.post),
+            *(stage.role.is_new, stage.input.shard),
         )
         return (SinkWriter if envelope.calls is None else PacedWriter)(stage, target)

@@ -111,12 +111,16 @@ class Kafka(Server, System):
         self.port = int(self.plain.partition(":")[2])
         self.certificate = folder / "certificate.pem"
 
+    @staticmethod
+    def check_installed():
+        if not (jars := CACHE / "kafka-4.1.1").is_dir():
+            missing(f"Apache Kafka: run {INSTALL}")
+        return jars
+
     def start(self):
         if self.process is not None:
             return
-        jars = CACHE / "kafka-4.1.1"
-        if not jars.is_dir():
-            missing(f"Apache Kafka: run {INSTALL}")
+        jars = self.check_installed()
         java = ["-cp", f"{jars}/*", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
         settings = self.folder / "server.properties"
         if not settings.exists():

@@ -9,6 +9,7 @@ import os
 import re
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -42,6 +43,7 @@ from activebroker.filters.shipping.analysis import extraction_of
 from activebroker.filters.shipping.packer import pack
 from activebroker.filters.shipping.projection import as_sent
 from activebroker.observe import explanation, hops, placement, report, survey
+from activebroker.observe.cells import plain
 from activebroker.observe.explanation import operator_explanation
 from predicate_extract import Extraction
 
@@ -210,12 +212,17 @@ def _explain_channel(name: str, address: str, key: str | None, as_json: bool) ->
     derived = {each.name: each for each in told.channels if each.filter is not None}
     if (channel := derived.get(name)) is None:
         raise UnknownChannel(f"There is no derived channel {name!r}." + suggestion(name, derived))
+    shards = [each for each in told.channels if each.shard_of == name and not each.closed]
     if as_json:
-        _print_json([msgspec.to_builtins(channel)])
-    else:
-        console().print(placement(channel, told.derivations))
-        if not channel.closed:
-            console().print(hops(channel, told.channels))
+        _print_json([msgspec.to_builtins(each) for each in (channel, *shards)])
+        return
+    shown = next(iter(shards), channel)
+    console().print(placement(shown, told.derivations))
+    if shards:
+        places = Counter(each.at for each in shards)
+        console().print(plain("  shards: " + ", ".join(f"{n} at {e!r}" for e, n in places.items())))
+    if not shown.closed:
+        console().print(hops(shown, told.channels))
 
 
 def _where(extraction: Extraction, input_type: EventType, dialect: str) -> str:

@@ -48,6 +48,18 @@ def apply(
     name: Annotated[
         str | None, typer.Option(help="The pipeline's name; by default the function's.")
     ] = None,
+    at: Annotated[
+        str | None,
+        typer.Option(
+            metavar="BROKER,...",
+            help="Divide the steps without a place among these brokers; by default, among the "
+            "places of the last revision.",
+        ),
+    ] = None,
+    groups: Annotated[
+        int | None,
+        typer.Option(help="With --at, the number of shards; one for each broker by default."),
+    ] = None,
     dry_run: DryRun = False,
     prune: Prune = False,
     timeout: Timeout = None,
@@ -86,6 +98,8 @@ def apply(
             changes = fabric.apply(
                 reporting_errors(function, target),
                 name=name,
+                at=None if at is None else [each.strip() for each in at.split(",")],
+                groups=groups,
                 dry_run=dry_run,
                 prune=prune,
                 timeout=timeout,

@@ -129,6 +129,8 @@ def _derived(
         role = PartialRole()
     # Never gated: a switch ends with its fabric, so no marks would come.
     definition = Definition(envelope, stored.owner, stored.lease, stored.right, stored.replay)
+    definition.shard, definition.gathers = stored.shard, stored.gathers
+    definition.is_unread = stored.is_unread
     step = Step(name, role, stored.parents, stored.asked, declared.type, definition)
     channel = install(context, step)
     channel.placement = Placement(stored.at, stored.asked, stored.instead, stored.returning)

@@ -105,6 +105,11 @@ class Context:
         own = (name for name, each in self.members.items() if each.pool == pool.spec.name)
         return [name for name in own if name not in self.leaving]
 
+    def places_in(self, pool: Pool) -> tuple[str, ...]:
+        """The actors among which the steps of a shared pool are divided."""
+        actors = self.actors_of(pool)
+        return tuple(each for each in pool.assigned if each in actors) or tuple(actors[:1])
+
     def lacks_actors(self, made: Made) -> bool:
         """Whether a step's pool has been without an actor for so long that none is expected."""
         pool = pool_with(self.pools, made)

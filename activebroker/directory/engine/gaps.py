@@ -125,12 +125,16 @@ def gaps_of(graph: Graph, channel: Channel) -> list[GapRecord]:
 
 
 def read(context: Context, name: str, caller: str, done: Done) -> None:
+    graph = context.graph
     try:
-        channel = context.graph.channels.get(name) or channel_named(context.graph, name)
+        shards = graph.shards(name)
+        channel = graph.channels.get(name) or next(iter(shards), None) or channel_named(graph, name)
     except ActiveBrokerError as error:
         done(None, error)
     else:
-        done(visible_to(context, gaps_of(context.graph, channel), channel, caller), None)
+        found = {id(gap): gap for each in (channel, *shards) for gap in gaps_of(graph, each)}
+        ordered = sorted(found.values(), key=lambda gap: gap.number)
+        done(visible_to(context, ordered, channel, caller), None)
 
 
 def visible_to(

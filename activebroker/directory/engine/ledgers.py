@@ -11,10 +11,12 @@ from activebroker.protocol.letters import BLOCK_PREFIX, SEGMENT
 
 
 def ledger_of(context: Context, channel: Channel) -> Ledger:
-    """The last step of a plan keeps the letters of all its steps."""
+    """The last step of a plan keeps the letters of all its steps, and the first shard those of
+    all shards."""
     if not isinstance(channel, Derived):
         return Ledger(channel.remains or context.records, channel.name)
-    whole, part = (channel, "") if channel.outer is None else (channel.outer, channel.name)
+    whole = context.graph.lead(channel)
+    part = "" if whole is channel else channel.name
     # An invited member must not fill the disk.
     has_disk = not channel.envelope.author or context.records.of(SEGMENT, whole.name)
     is_stored = context.records.durable and whole.remains is None and has_disk

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from msgspec import Struct
 
 from activebroker.core.decoding import decode
@@ -11,6 +13,7 @@ from activebroker.protocol.pipelines import REVISION
 
 class _Named(Struct):
     name: str
+    serial: str = ""
 
 
 class _Outline(Struct):
@@ -22,10 +25,20 @@ class _Outline(Struct):
 
 def owners(context: Context) -> dict[str, str]:
     """By step and table, the pipeline whose last revision has it."""
-    records = context.records.of(REVISION, "")
-    ordered = sorted(records, key=lambda name: int(name.rpartition(" ")[2]))
     found: dict[str, str] = {}
-    for pipeline, record in {name.rpartition(" ")[0]: name for name in ordered}.items():
-        outline = decode(records[record], type=_Outline)
+    for pipeline, outline in _outlines(context):
         found |= dict.fromkeys([*(each.name for each in outline.steps), *outline.tables], pipeline)
     return found
+
+
+def serial_steps(context: Context) -> dict[str, str]:
+    """The steps that their pipelines could not divide, each with the reason."""
+    steps = (step for _, outline in _outlines(context) for step in outline.steps)
+    return {step.name: step.serial for step in steps if step.serial}
+
+
+def _outlines(context: Context) -> Iterator[tuple[str, _Outline]]:
+    records = context.records.of(REVISION, "")
+    ordered = sorted(records, key=lambda name: int(name.rpartition(" ")[2]))
+    for pipeline, record in {name.rpartition(" ")[0]: name for name in ordered}.items():
+        yield pipeline, decode(records[record], type=_Outline)

@@ -41,4 +41,5 @@ def names_in(graph: Graph, body: ChangeRequest) -> list[str]:
             names.append(body.spec.name)
         case ChangeSource():
             names.append(body.name)
-    return [name for name in names if name is not None]
+    own = [name for name in names if name is not None]
+    return own + [each.name for name in own for each in graph.shards(name)]

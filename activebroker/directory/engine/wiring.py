@@ -128,6 +128,8 @@ class Wiring:
                     served[subscriber] = NEVER  # the supplier may not have heard what it wants
             else:
                 since = later(since, _served_after(flow))
+                if flow.rereads:
+                    since = began = later(since, channel.subscribers.get(subscriber, {}))
                 if flow.outlet.rereads:  # it may read again what was before the subscriber came
                     came = channel.subscribers.get(subscriber, {})
                     since = began = later(since, of_suppliers(came, [flow.outlet.supplier or ""]))

@@ -37,7 +37,7 @@ from activebroker.directory.handlers.reopenings import check_is_latest
 from activebroker.directory.handlers.switches import admit
 from activebroker.directory.logs.histories import past_of, warn_of_unspooled
 from activebroker.directory.logs.numbered_batches import note_attempt
-from activebroker.directory.logs.replays import start_replays
+from activebroker.directory.logs.replays import gather_shards, start_replays
 from activebroker.directory.logs.required_logs import log_notices, logs_of
 from activebroker.directory.model.channels import Derived, Inlet, Root
 from activebroker.directory.model.lost_subscriptions import already_had
@@ -56,6 +56,7 @@ from activebroker.directory.model.parts import CONSUMER, Outlet
 from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Sequencer, Sink
 from activebroker.directory.model.type_versions import add_version, widest
+from activebroker.directory.placement.at_readers import check_subscriber
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.recovery import (
     absent_consumers,
@@ -291,6 +292,8 @@ class Channels:
                 cause=Cause.FILTER_STOPPED,
                 channel=channel.name,
             )
+        check_subscriber(self._context, channel, body.node)
+        yield from gather_shards(self._context, self._wiring, channel)
         right = right_of(self._context.invited, body.node)
         interest, right = restricted(right, channel, body.interest)
         inlet = Inlet(body.inlet, body.node, interest, log=body.since, own_right=right)

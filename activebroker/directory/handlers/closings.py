@@ -14,7 +14,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import cast
 
-from activebroker.core.errors import ActiveBrokerError, Cause, DeadlineExceeded
+from msgspec import structs
+
+from activebroker.core.errors import ActiveBrokerError, Cause, Closed, DeadlineExceeded
 from activebroker.core.timeouts import CLOSING_GRACE, CLOSING_STALL_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Calls, Change, Together, in_groups
 from activebroker.directory.engine.context import Context, Done
@@ -63,6 +65,11 @@ class Closings:
 
     def request(self, body: CloseChannel, done: Done, caller: str) -> None:
         top = self._graph.channels.get(body.name)
+        if shards := [each for each in self._graph.shards(body.name) if not each.closed]:
+            # The last first: the first has the dead letters, and a union ends with its parents.
+            rest = [structs.replace(body, name=each.name) for each in shards]
+            self._close_each(rest, done, caller)
+            return
 
         def attempted(result: object, error: ActiveBrokerError | None) -> None:
             held = self._graph.channels.get(body.name)
@@ -84,6 +91,15 @@ class Closings:
             self._wait(partial(self._own, top, caller), attempt, min(body.grace, CLOSING_GRACE))
         else:
             attempt()
+
+    def _close_each(self, bodies: list[CloseChannel], done: Done, caller: str) -> None:
+        def closed(result: object, error: ActiveBrokerError | None) -> None:
+            if len(bodies) > 1 and (error is None or isinstance(error, Closed)):
+                self._close_each(bodies[:-1], done, caller)
+            else:
+                done(result, error)
+
+        self.request(bodies[-1], closed, caller)
 
     def close(self, body: CloseChannel, at_once: Callable[[], Change[None]]) -> Change[None]:
         """The change for a request. It ends with `HELD_UP` if the filters above take long."""

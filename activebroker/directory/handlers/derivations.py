@@ -6,11 +6,13 @@ import logging
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from itertools import cycle
 
 from msgspec.structs import replace
 
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
+    ActiveBrokerError,
     Cause,
     InvalidFilter,
     InvalidOption,
@@ -30,7 +32,12 @@ from activebroker.directory.handlers.log_relocation import relocate
 from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.handlers.table_references import check_name, check_tables, with_defaults
 from activebroker.directory.logs.histories import past_of
-from activebroker.directory.logs.replays import plan_replays, remind_later, start_replays
+from activebroker.directory.logs.replays import (
+    gather_shards,
+    plan_replays,
+    remind_later,
+    start_replays,
+)
 from activebroker.directory.logs.required_logs import log_notices
 from activebroker.directory.logs.takeover import at_any_broker
 from activebroker.directory.model.channels import Channel, Derived, Junction, Root
@@ -65,6 +72,7 @@ from activebroker.directory.plans.deployment import deploy
 from activebroker.directory.plans.planner import Input, default_name, plan_for
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.events import ANY, describe
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.requests import Derive
@@ -75,6 +83,7 @@ from activebroker.protocol.specs import (
     ConnectorSpec,
     LogSpec,
     Partitioning,
+    of_shard,
 )
 
 log = logging.getLogger(__name__)
@@ -112,10 +121,53 @@ class Derivations:
         """Derive a channel, or find the one that an equal request has derived. A log, sink or table
         `starts` the replays above it."""
         derive = partial(self._derive, is_parked=is_parked, starts=starts)
+        if body.shard is not None and body.partitioning is not None:
+            return self._in_shards(body, body.shard, body.partitioning.brokers, derive)
         if body.pool is not None:
             return self._in_pool(body, is_parked)
         in_store = body.log is not None and body.log.in_store
         return at_any_broker(self._context, body, derive) if in_store else derive(body)
+
+    def _in_shards(
+        self,
+        body: Derive,
+        first: Shard,
+        brokers: tuple[str, ...],
+        derive: Callable[[Derive], Change[ChannelInfo]],
+    ) -> Change[ChannelInfo]:
+        """Add all shards of a sink, or find them. A source reads for none before it has all."""
+        assert body.sink is not None
+        source_named(self._graph, body.channel)
+        other, known = self._graph.channels.get(first.whole), self._graph.shards(first.whole)
+        known = [each for each in known if not each.closed]
+        if (other and not other.closed) or any(not isinstance(each, Sink) for each in known):
+            raise NameTaken(
+                f"{first.whole!r} exists already, and is no divided sink: close it, or choose "
+                "another name."
+            )
+        pool, places = None, [each.placement.asked for each in known]
+        if known and known[0].shard is not None:
+            first, brokers = known[0].shard, tuple(places)
+        elif body.pool is not None:
+            pool = self._pools.started(body.pool)
+            brokers = self._context.places_in(pool)
+        else:
+            brokers = tuple(broker_named(self._members, each) for each in brokers)
+        made: list[ChannelInfo] = []
+        try:
+            for shard, at in zip(map(first.sibling, range(first.count)), cycle(brokers)):
+                own = replace(body, name=shard.name, at=at, shard=shard, partitioning=None)
+                own = replace(own, pool=None)
+                made.append((yield from derive(replace(own, sink=of_shard(body.sink, shard)))))
+                self._context.recorder.declare(shard.name)
+        except ActiveBrokerError:
+            for each in () if known else self._graph.shards(first.whole):
+                yield from self._teardown.abandon(each, "It has not started.", is_wanted=True)
+            raise
+        finally:
+            if pool is not None:
+                self._pools.release(pool)
+        return made[0]
 
     def _in_pool(self, body: Derive, is_parked: Callable[[Derived], bool]) -> Change[ChannelInfo]:
         """No actor is started for a channel that is there already, or whose name is taken."""
@@ -187,7 +239,10 @@ class Derivations:
             self._check_place(body, parent)
         if known is not None:
             yield from self._close_orphan(known, body, right)
-        check_sink(self._graph, parent, body)
+        if body.shard is None:
+            check_sink(self._graph, parent, body)
+            if not body.gathers and any(not each.closed for each in graph.shards(name)):
+                raise NameTaken(f"{name!r} is a divided step: close it, or choose another name.")
         check_name(graph, name)
         check_tables(self._context, body.envelope)
         replays = yield from plan_replays(logs, body.since, not body.started)
@@ -197,6 +252,8 @@ class Derivations:
             and not other.closed
         ):
             return (yield from self._derive(request, is_parked, starts))  # another took the name
+        for source in sources.values():
+            yield from gather_shards(self._context, self._wiring, source)
         inputs = {each: Input(source, replays.get(each)) for each, source in sources.items()}
         plan = plan_for(graph, body, name, inputs, right, self._context.records.durable)
         child = yield from deploy(self._context, self._wiring, self._placement, plan)
@@ -211,7 +268,8 @@ class Derivations:
         if starts and isinstance(child, Log | Sink | Keeper):
             yield from start_replays(self._context, self._wiring, parent)
         remind_later(self._context, child)
-        warning = beside_twin(self._graph, child) or self._sources.warning_for(child)
+        is_twin = child.shard is None and beside_twin(self._graph, child)
+        warning = is_twin or self._sources.warning_for(child)
         return replace(child.info, warning=warning, from_spools=from_spools)
 
     def _at_survivors(self, body: Derive) -> Derive:

@@ -93,11 +93,13 @@ class Inquiry:
         def ask_source(source: Source) -> Change[None]:
             own = tuple(sorted(each for each in others if is_partition(each, source.name)))
             idle: Names | None = ()
-            if own and (run := source.run) is not None:
+            if own and source.reading and source.is_complete:
                 seconds = 0.0 if all(map(is_placeholder, own)) else self._seconds
-                calls: Calls = [(run.member.name, ReportIdle(run.id, own, seconds))]
+                runs = source.reading
+                calls: Calls = [(run.member.name, ReportIdle(run.id, own, seconds)) for run in runs]
                 patience = SUPPLIER_RETURN_TIMEOUT if holder in own else REVIEW_TIMEOUT
-                (idle,) = yield from Attempt[tuple[str, ...]](calls, patience)
+                answers = yield from Attempt[tuple[str, ...]](calls, patience)
+                idle = set(own).intersection(*(each or () for each in answers))
             found.update(set(own).difference(idle or ()))
 
         others = set(names).difference(programs)

@@ -25,6 +25,7 @@ from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.dead_letter_ledger import Remains
 from activebroker.directory.model.dead_letter_store import Feed
 from activebroker.directory.recovery import dead_letters
+from activebroker.directory.recovery.dead_letters import flush_parts
 from activebroker.protocol.letters import (
     MOST_LETTERS,
     FlushLetters,
@@ -73,7 +74,8 @@ class LetterFeeds:
     def _release(self, name: str) -> None:
         channel = self._origins.pop(name).channel
         (ledger := ledger_of(self._context, channel)).set_feed(name, None)
-        channel.has_feed = bool(ledger.tally.feeds)
+        for each in (channel, *self._context.graph.parts(channel)):
+            each.has_feed = bool(ledger.tally.feeds)
         self._context.records.pinned.pop(name, None)
         if channel.remains is not None:
             channel.remains = Remains(channel.remains, channel.name)
@@ -84,7 +86,11 @@ class LetterFeeds:
         if isinstance(root := channels.get(name), Root) and not root.closed:
             for source in map(self._sources.all.__getitem__, root.sources):
                 if (url := source.stored.spec.url).startswith(LETTERS_URL):
-                    return root, source.name, channels.get(url.removeprefix(LETTERS_URL))
+                    return (
+                        root,
+                        source.name,
+                        channels.get(self._context.graph.reporter(url.removeprefix(LETTERS_URL))),
+                    )
         return None
 
     def _take(self, body: TakeLetters) -> Change[Taken]:
@@ -100,8 +106,9 @@ class LetterFeeds:
                     gap()
                 return Taken(body.after, ended=ended)
             origin = self._origins[name] = _Origin(channel)
-            channel.has_feed = True
-            yield from self._post(channel, _nodes(channel))
+            for each in (channel, *context.graph.parts(channel)):
+                each.has_feed = True
+            yield from self._post(channel, _nodes(self._context, channel))
         is_replaced, channel = channel not in (None, origin.channel), origin.channel
         is_over = is_replaced or (yield from self._is_over(origin))
 
@@ -153,11 +160,11 @@ class LetterFeeds:
             if channel.closed:
                 if not (yield from self._is_over(origin)):
                     return None
-            elif not any(each.stopped for each in channel.steps):
+            elif not any(each.stopped for each in self._context.graph.parts(channel)):
                 until = self._context.now + body.patience
-                if not (yield from self._wiring.pushdown.flush(channel, until, backlogs=True)):
+                if not (yield from flush_parts(self._context, self._wiring, channel, until, True)):
                     return None
-                yield from self._post(channel, _nodes(channel))
+                yield from self._post(channel, _nodes(self._context, channel))
         tally = ledger_of(self._context, origin.channel).tally
         feed = tally.feeds.get(body.feed)
         return (feed.written, tally.last) if feed and feed.unkept >= tally.unkept else None
@@ -167,14 +174,14 @@ class LetterFeeds:
         if not origin.channel.closed:
             return False
         # A channel is closed some time before its places become its `letter_nodes`.
-        places = origin.channel.letter_nodes.union(_nodes(origin.channel))
+        places = origin.channel.letter_nodes.union(_nodes(self._context, origin.channel))
         nodes = sorted(places) if origin.busy is None else origin.busy
         origin.busy = yield from self._post(origin.channel, nodes)
         return not origin.busy
 
     def _post(self, channel: Channel, nodes: list[str]) -> Change[list[str]]:
         """Have nodes send the failures that they hold. Returns those that run the filter."""
-        names = tuple(each.name for each in channel.steps) if isinstance(channel, Derived) else ()
+        names = tuple(each.name for each in self._context.graph.parts(channel))
         members = self._context.members
         nodes = [e for e in nodes if e in members and members[e].protocols[1] >= _PROTOCOL]
         calls: Calls = [(node, PostLetters(names)) for node in nodes]
@@ -182,6 +189,6 @@ class LetterFeeds:
         return [node for node, runs in zip(nodes, answers, strict=True) if runs is not False]
 
 
-def _nodes(channel: Channel) -> list[str]:
-    steps = channel.steps if isinstance(channel, Derived) else ()
+def _nodes(context: Context, channel: Channel) -> list[str]:
+    steps = context.graph.parts(channel)
     return sorted({node for step in steps for node, _ in step.places})

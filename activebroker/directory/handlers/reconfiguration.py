@@ -55,7 +55,7 @@ from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.recovery import stale_predicates, stopped_filters
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.delta import difference, digests_of, outline, patched
-from activebroker.filters.shipping.next_version import check_parents, history, version_of
+from activebroker.filters.shipping.next_version import check_changeable, history, version_of
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.orders import OTHER_BASE, KeepStage, ReportSent
 from activebroker.protocol.requests import DescribeFilter, Reconfigure
@@ -87,7 +87,8 @@ def describe_filter(
     parents = tuple(structs.replace(each.parent.info, name=each.parent_name) for each in fed)
     branches = tuple(each.envelope for each in channel.entry.branches)
     info = FilterInfo(channel.envelope, parents, branches, upgrades.is_dormant(channel))
-    info = structs.replace(info, closed_parents=channel.outlived_parents)
+    divided = channel.shard.whole if channel.shard else channel.name * channel.definition.gathers
+    info = structs.replace(info, closed_parents=channel.outlived_parents, divided=divided)
     if body.outlined and (whole := channel.envelope).several:
         info = structs.replace(info, envelope=outline(whole), digests=digests_of(whole))
     context.records.when_stored(done, info)
@@ -140,7 +141,7 @@ def prepare(
             raise _error(body, Failure(Cause.OUTDATED, f"{STAYS}: {OTHER_BASE}"))
         body = structs.replace(body, envelope=whole, delta=None)
     entry = channel.entry
-    check_parents(channel.name, channel.outlived_parents)
+    check_changeable(channel.name, channel.outlived_parents, "")
     if len(body.branches) != len(entry.branches) or len(body.between) != len(body.branches):
         raise InvalidFilter(f"The filter of channel {channel.name!r} has several parents.")
     if body.upgrades:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from itertools import cycle, islice
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
@@ -23,15 +24,18 @@ from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, SOURCE_RESTART_TIM
 from activebroker.directory.engine import announcements, failure_reports, gaps, source_holds
 from activebroker.directory.engine.changes import Calls, Change
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.request_queue import gather
 from activebroker.directory.engine.supplier_notices import announce, upstream
 from activebroker.directory.model.change_events import updates_warning
 from activebroker.directory.model.channels import Derived, Root
 from activebroker.directory.model.dead_letter_ledger import Ledger
 from activebroker.directory.model.names import broker_named, central_brokers, channel_named
+from activebroker.directory.model.pools import Pool
 from activebroker.directory.model.redeployment import beside_connector, connector_stays
 from activebroker.directory.persistence.format import CURSOR, SOURCE, StoredSource
 from activebroker.filters.event_time import placeholders
 from activebroker.protocol.letters import Failed
+from activebroker.protocol.pools import PoolSpec
 from activebroker.protocol.sources import (
     NEW,
     AddSource,
@@ -39,21 +43,29 @@ from activebroker.protocol.sources import (
     ChangeSource,
     CommitSource,
     Cursor,
+    ListPartitions,
+    Readers,
     SourceAdded,
     StartSource,
     StopSource,
+    supplier_of,
 )
-from activebroker.protocol.specs import NOWHERE, Member
+from activebroker.protocol.specs import NOWHERE, Member, Offsets
+from activebroker.protocol.status import Activity, combined
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True, eq=False)
 class Run:
-    """A source at a process."""
+    """A reader of a source, at a process."""
 
     id: int
     member: Member
+    number: int = 0
+    partitions: set[str] | None = None  # that it has opened; see `ListPartitions`
+    is_listing: bool = False  # it waits for those of other readers
+    outcome: Activity | None = None  # once it has finished
     stopping: bool = False
     commit: tuple[int, int] = (0, 0)  # the number of its last commit, and the answer
     held: tuple[CommitSource, Done] | None = None  # a commit that waits for a closed sink
@@ -64,7 +76,9 @@ class Source:
     channel: Root
     stored: StoredSource
     holder: Member | None = None  # of a local source: the process that has added it, and is there
-    run: Run | None = None
+    # The readers that were started together. Without one of them, the others are stopped too.
+    runs: list[Run] = field(default_factory=list)
+    started: list[Member] = field(default_factory=list)  # their places
     removed: bool = False
     away_since: float = -math.inf  # when its holder went, while it has not finished
 
@@ -73,14 +87,35 @@ class Source:
         return self.stored.spec.name
 
     @property
+    def reading(self) -> list[Run]:
+        return [each for each in self.runs if each.outcome is None]
+
+    @property
     def is_void(self) -> bool:
-        """Whether its run has read events that a sink has given up."""
-        return self.run is not None and self.run.id <= self.channel.void_runs
+        """Whether its readers have read events that a sink has given up."""
+        return any(each.id <= self.channel.void_runs for each in self.runs)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all its readers are there."""
+        return len(self.runs) == len(self.started)
+
+    def run_of(self, id: int) -> Run | None:
+        return next((each for each in self.reading if each.id == id), None)
+
+
+class PoolKeeper(Protocol):
+    """What sources need of `Pools`."""
+
+    def started(self, spec: PoolSpec) -> Pool: ...
+
+    def release(self, pool: Pool) -> None: ...
 
 
 class Sources:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, pools: PoolKeeper) -> None:
         self.all: dict[str, Source] = {}
+        self._pools = pools
         self._context = context
         self._members = context.members
         self._records = context.records
@@ -103,7 +138,10 @@ class Sources:
                 f"Channel {channel.name!r} is derived: its events come from its filter. Add the "
                 f"source to a channel such as {channel.root.name!r}."
             )
-        source = self.all.get(name)
+        source, pool = self.all.get(name), body.readers and body.readers.pool
+        if source is None and pool is not None:
+            self._pools.release(started := self._pools.started(pool))
+            body = replace(body, at=self._context.places_in(started)[0])
         if source is None:
             others = [self.all[each].stored for each in channel.sources]
             source = self._create(channel, body)
@@ -113,7 +151,7 @@ class Sources:
         else:
             self._find(source, channel, body)
             at = source.stored.at
-            is_there = body.at in (None, at)
+            is_there = body.at in (None, at) or body.readers is not None
             warning = "" if is_there else connector_stays("Source", source.stored.spec, at, body.at)
         failure_reports.watch(self._context, channel, body.node)
         if not body.again:
@@ -121,7 +159,7 @@ class Sources:
         if body.at is None:
             source.holder = self._members.get(body.node)
             self._store(source, at=body.node)
-        if channel.sources[name] and source.run is None:
+        if channel.sources[name] and not source.runs:
             below = self._context.graph.children(channel)
             yield from announcements.announce(self._context, below, {name + placeholders.SOURCE: 0})
         return SourceAdded(source.stored.spec.id, warning)
@@ -140,9 +178,24 @@ class Sources:
             raise NameTaken(f"A channel or sink {name!r} exists already: choose another name.")
         at = body.node if body.at is None else broker_named(self._members, body.at)
         stored = StoredSource(body.spec, body.type, at, body.at is None, body.paused, body.keep)
-        source = self.all[name] = Source(channel, stored)
-        self._store(source)
+        source = Source(channel, stored)
+        readers = self._checked(source, body.readers)
+        self.all[name] = source
+        self._store(source, readers=readers)
         return source
+
+    def _checked(self, source: Source, readers: Readers | None) -> Readers | None:
+        """The readers for a request. Positions that hold for one number of them keep that number.
+        Raises UnknownPlace."""
+        for name in readers.brokers[1:] if readers else ():
+            if name not in (source.stored.readers or Readers()).brokers:
+                broker_named(self._members, name)
+        before = source.stored.readers
+        if before is not None and before.count and self._cursors(source):
+            return replace(readers or Readers((source.stored.at,)), count=before.count)
+        if readers is not None and readers.count and self._cursors(source):
+            return replace(readers, count=1)
+        return readers
 
     def _find(self, source: Source, channel: Root, body: AddSource) -> None:
         """Take the options and the type of a request for a source that exists."""
@@ -174,12 +227,16 @@ class Sources:
     def change(self, body: ChangeSource) -> Change[None]:
         yield from ()
         source = self._named(body.name)
+        if (pool := body.readers and body.readers.pool) is not None:
+            self._pools.release(started := self._pools.started(pool))
+            body = replace(body, place=self._context.places_in(started)[0])
         if body.place:
             if not source.stored.spec.portable:
                 at, name = source.stored.at, source.channel.name
                 stays = f"Source {source.name!r} stays at {at!r}"
                 check(stays, Feature.MOVE, Feature.LOCAL_CONNECTOR, channel=name, node=at)
-            self._store(source, at=broker_named(self._members, body.place))
+            source.stored = replace(source.stored, at=broker_named(self._members, body.place))
+            self._store(source, readers=self._checked(source, body.readers))
         elif body.place is not None:
             source.holder = None
         if body.paused is not None:
@@ -199,8 +256,8 @@ class Sources:
 
     def commit(self, body: CommitSource, done: Done) -> None:
         source = self.all.get(body.name)
-        run = source.run if source is not None and not source.channel.closed else None
-        if source is None or run is None or run.id != body.run or source.is_void:
+        run = source.run_of(body.run) if source is not None and not source.channel.closed else None
+        if source is None or run is None or source.is_void:
             done(None, Closed(f"Source {body.name!r} was closed, or runs elsewhere by now."))
             return
         if body.number > run.commit[0]:
@@ -209,10 +266,43 @@ class Sources:
                 return
             run.commit = body.number, self._commit(source, body)
             if body.outcome is not None:
-                source.run = None
-                self._store(source, outcome=body.outcome)
+                run.outcome = body.outcome
+                if body.outcome.state == "failed" or (source.is_complete and not source.reading):
+                    outcome = combined([each.outcome or Activity() for each in source.runs])
+                    self._store(source, outcome=outcome)
                 self._review(source)
         self._records.when_stored(done, run.commit[1])
+
+    def listed(self, body: ListPartitions) -> bool:
+        source = self.all.get(body.name)
+        if source is None or (run := source.run_of(body.run)) is None:
+            return False
+        run.partitions = (run.partitions or set()).union(body.own)
+        lists = [each.partitions for each in source.runs if each.partitions is not None]
+        has_all = len(lists) == len(source.started) and set(body.foreign) <= set().union(*lists)
+        run.is_listing = not has_all
+        return has_all
+
+    def divided_roots(self) -> list[Root]:
+        """The channels with a divided source whose readers all read."""
+        found = (each for each in self.all.values() if each.stored.readers and each.is_complete)
+        own = (e for e in found if e.reading and not any(r.stopping for r in e.reading))
+        return list({each.channel: None for each in own if each.channel.outlets})
+
+    def has_committed(self, root: Root, upto: Offsets) -> bool:
+        """Whether no restart reads events of a channel's sources from before these offsets."""
+        for source in map(self.all.__getitem__, root.sources):
+            for name, value in self._cursors(source).items():
+                cursor = decoding.decode(value, type=Cursor)
+                supplier = supplier_of(source.name, name.removeprefix(_prefix(source)))
+                is_before = (cursor.stream or math.inf, cursor.seq) < upto.get(supplier, NOWHERE)
+                if is_before or not self._is_stored(source, name):
+                    return False
+        return True
+
+    def _is_stored(self, source: Source, cursor: str) -> bool:
+        records = self._records
+        return not records.durable or records.is_stored(CURSOR, source.channel.name, cursor)
 
     def _commit(self, source: Source, body: CommitSource) -> int:
         graph, channel = self._context.graph, source.channel.name
@@ -240,8 +330,8 @@ class Sources:
             known = self._context.graph.channels
             found = (known.get(getattr(result, "name", name)) for name in names if error is None)
             roots = dict.fromkeys(root for e in found if e is not None for root in upstream(e))
-            runs = (self.all[each].run for root in roots for each in root.sources)
-            calls: Calls = [(each.member.name, AwaitDemand(each.id)) for each in runs if each]
+            runs = (run for root in roots for e in root.sources for run in self.all[e].reading)
+            calls: Calls = [(each.member.name, AwaitDemand(each.id)) for each in runs]
             announce(self._context, calls, partial(done, result, error))
 
         return answer if self.all else done
@@ -258,48 +348,64 @@ class Sources:
             self._review(self.all[name])
 
     def _review(self, source: Source) -> None:
-        if source.run is not None and (held := source.run.held) is not None:
-            source.run.held = None
-            self.commit(*held)
+        for run in source.reading:
+            if (held := run.held) is not None:
+                run.held = None
+                self.commit(*held)
         if self.all.get(source.name) is not source:
             return
-        if source.run is not None and not self._is_there(source.run.member):
-            source.run = None
+        source.runs = [each for each in source.runs if each.outcome or self._is_there(each.member)]
+        source.runs = source.runs if source.reading else []
         self._note_input(source)
-        run, stored = source.run, source.stored
+        runs, stored = source.runs, source.stored
         ends = source.removed or source.channel.closed
         is_idle = source_holds.awaits_consumer(self._context, source.channel) or stored.paused
         # Without stored positions, a source could lose more by stopping.
         if source_holds.awaits_next_sink(self._context, source.channel) and self._cursors(source):
             is_idle = True
-        place = None if ends or is_idle or stored.outcome else self._place(source)
-        if run is not None and (place != run.member or source.is_void):
+        places = [] if ends or is_idle or stored.outcome else self._places(source)
+        if runs and (places != source.started or source.is_void or not source.is_complete):
             self._stop(source)
-        if source.channel.closed or (ends and run is None):
+        if source.channel.closed or (ends and not runs):
             del self.all[source.name], source.channel.sources[source.name]
-        elif run is None and place and not source_holds.awaits_sink(self._context, source.channel):
-            self._start(source, place)
+        elif places and not (runs or source_holds.awaits_sink(self._context, source.channel)):
+            source.started = places
+            source.runs = [self._start(source, number) for number in range(len(places))]
+
+    def _places(self, source: Source) -> list[Member]:
+        """The place of each reader. Those of a list that are there share the work."""
+        if (readers := source.stored.readers) is None:
+            return list(filter(None, [self._place(source)]))
+        names = readers.brokers
+        if readers.pool is not None:
+            pool = self._context.pools.get(readers.pool.name)
+            names = () if pool is None else self._context.places_in(pool)
+        there = [self._members[each] for each in names if each in self._members]
+        there = [each for each in there if each.name not in self._context.leaving] or there
+        if not there and readers.pool is None:
+            there = list(filter(None, [self._place(source)]))
+        return list(islice(cycle(there), readers.count or len(there)))
 
     def _place(self, source: Source) -> Member | None:
         stored = source.stored
         if stored.local:
             return source.holder if self._is_there(source.holder) else None
         asked = self._members.get(stored.at)
-        if source.run is not None and (asked is None or source.run.member == asked):
-            return source.run.member
+        if source.runs and (asked is None or source.runs[0].member == asked):
+            return source.runs[0].member if self._is_there(source.runs[0].member) else None
         if asked is not None or not stored.spec.portable:
             return asked
         if self._context.now + 1e-6 < self._early_until:
             return None
         load = dict.fromkeys(central_brokers(self._members), 0)
-        for each in self.all.values():
-            if each.run is not None and each.run.member.name in load:
-                load[each.run.member.name] += 1
+        for run in (run for each in self.all.values() for run in each.reading):
+            if run.member.name in load:
+                load[run.member.name] += 1
         return self._members.get(min(load, key=load.__getitem__, default=""))
 
-    def _start(self, source: Source, member: Member) -> None:
-        graph, stored = self._context.graph, source.stored
-        run = source.run = Run(graph.stream(graph.new_id()), member)
+    def _start(self, source: Source, number: int) -> Run:
+        graph, stored, member = self._context.graph, source.stored, source.started[number]
+        run = Run(graph.stream(graph.new_id()), member, number)
         cursors = {
             name.removeprefix(_prefix(source)): decoding.decode(value, type=Cursor)
             for name, value in self._cursors(source).items()
@@ -312,24 +418,28 @@ class Sources:
             cursors,
             stored.keep,
             source.channel.restore_era,
+            (number, len(source.started)),
         )
         log.info("source %r starts at %r", source.name, member.name)
         # A sink must not have events of a stream whose number a restart would undo.
         self._records.after_storing(partial(self._context.ask, member.name, order))
+        return run
 
     def stop(self, name: str, done: Done) -> None:
         """End a source's run. It starts again unless something holds it."""
         self._stop(self.all[name], done)
 
     def _stop(self, source: Source, done: Done = lambda result, error: None) -> None:
-        if (run := source.run) is None or run.stopping:
+        stops = [partial(self._stop_reader, source, e) for e in source.reading if not e.stopping]
+        if gather(stops, (), lambda *_: done(None, None)) is not None:
             done(None, None)
-            return
+
+    def _stop_reader(self, source: Source, run: Run, done: Done) -> None:
         run.stopping = True
 
         def stopped(result: Any, error: ActiveBrokerError | None) -> None:
-            if source.run is run:
-                source.run = None
+            if run in source.reading:
+                source.runs.remove(run)
                 self._review(source)
             done(None, None)
 
@@ -354,6 +464,7 @@ class Sources:
         is_over = source.removed or (stored.outcome and stored.outcome.state == "finished")
         is_away = stored.local and not self._is_there(source.holder)
         source.channel.sources[source.name] = not (is_over or is_away)
+        source.channel.is_divided |= stored.readers is not None
         if is_over or not is_away:
             source.away_since = -math.inf
         elif source.away_since == -math.inf:

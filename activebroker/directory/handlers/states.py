@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
@@ -28,6 +30,16 @@ def read_state(
     context: Context, queue: RequestQueue, body: ReadState
 ) -> Change[list[bytes] | None]:
     """Raises UnknownChannel, InvalidFilter, FilterStopped, and what a stage has raised."""
+    shards = context.graph.shards(body.channel)
+    if len(shards) > 1:
+        found: list[bytes] = []
+        for each in shards:
+            if (
+                own := (yield from read_state(context, queue, replace(body, channel=each.name)))
+            ) is None:
+                return None
+            found += own
+        return found
     channel = _filter_named(context, body.channel)
     if channel.stopped:
         raise FilterStopped(
@@ -66,7 +78,7 @@ def read_checkpoint(
     """Raises UnknownChannel and InvalidFilter."""
     yield from ()
     channel = _filter_named(context, body.channel)
-    if isinstance(channel, Merger) or not channel.recovers:
+    if isinstance(channel, Merger) or channel.definition.gathers or not channel.recovers:
         return channel.envelope, None
     return channel.envelope, {} if channel.checkpoint is None else channel.checkpoint.state
 

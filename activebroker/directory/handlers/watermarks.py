@@ -154,14 +154,17 @@ class Watermarks:
             "holds as many later events as max_waiting allows. Let that supplier publish or close, "
             "or give the filter an idle_timeout or a larger max_waiting."
         )
-        # One thread reads all partitions of a source: with one, it would hold the holder.
+        # One thread reads all partitions of a reader: with one, it would hold the holder. And a
+        # reader that is held lists no new partition, for which the others may wait.
         holder = outlets.get(body.holder)
         partition = (holder.supplier or "") if holder is not None and holder.source else ""
         its = [name for name in self._sources.all if partition and is_partition(partition, name)]
+        is_listing = any(run.is_listing for name in its for run in self._sources.all[name].reading)
         heads = tuple({each.name: None for each in lineage(channel) if reads_spools(each)})
         for name in (*body.freed, *body.ahead):
             if (own := outlets.get(name)) is not None:
                 is_sibling = own.source and any(is_partition(own.supplier or "", e) for e in its)
+                is_sibling &= is_listing or (holder is not None and own.node == holder.node)
                 waits = name in body.ahead and own is not holder and not is_sibling
                 self._context.ask(
                     own.node, HoldSupplier(own.id, channel.name, reason * waits, heads)

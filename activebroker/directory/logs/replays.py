@@ -115,6 +115,16 @@ def start_replays(context: Context, wiring: Wiring, channel: Channel) -> Change[
         warn_of_unspooled(context, each.parent, each)
 
 
+def gather_shards(context: Context, wiring: Wiring, channel: Channel) -> Change[None]:
+    """A channel is about to get a consumer: if it is the union of shards, feed it from now on."""
+    for branch in channel.branches if isinstance(channel, Derived) else ():
+        if branch.definition.is_unread and not branch.closed:
+            branch.definition.is_unread = False
+            context.recorder.update(branch)
+            yield from announce_first(context, branch)
+            yield from wiring.connect(branch.parent, context.graph.feeding_inlets(branch))
+
+
 def read_on(channel: Derived, inputs: Offsets) -> None:
     """A filter subscribes anew, and its state has seen these inputs: its log has the others."""
     if (replay := channel.definition.replay) is not None:
@@ -124,7 +134,8 @@ def read_on(channel: Derived, inputs: Offsets) -> None:
 
 def waits_for_consumer(channel: Derived) -> bool:
     """Whether a filter is not fed yet, by its parent or by one of several."""
-    return not channel.closed and any(each.unfed for each in channel.heads)
+    is_unfed = any(each.unfed for each in channel.heads)
+    return is_unfed and not (channel.closed or channel.definition.gathers)
 
 
 def remind_later(context: Context, channel: Derived) -> None:

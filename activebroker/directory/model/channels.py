@@ -34,6 +34,7 @@ from activebroker.directory.model.routes import Routes
 from activebroker.directory.model.shared_objects import Home
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.interest import interest_of
@@ -198,6 +199,7 @@ class Root(_Channel):
     forgot_at: float = -math.inf
     # By name, whether each may have unread input; see `handlers/sources.py`.
     sources: dict[str, bool] = field(default_factory=dict)
+    is_divided: bool = False  # it has had a source with several readers, since the fabric started
     # By branch of a join that has ended, how far the streams were; see `closed_parents.py`.
     cut_off: dict[Derived, Offsets] = field(default_factory=dict)
     # See `engine/source_holds.py`.
@@ -350,6 +352,8 @@ class Derived(_Channel, Staged):
 
     def passes_on(self, stream: str) -> bool:
         """Whether events of a stream into its filter may be among its own."""
+        if self.shard is not None and not self.shard.takes(stream):
+            return False
         return not stream.startswith(tuple(map(branch_prefix, self.envelope.absorbed)))
 
     def belongs_to(self, consumer: Derived) -> bool:
@@ -411,7 +415,20 @@ class Derived(_Channel, Staged):
     @property
     def unfed(self) -> bool:
         """Whether it gets no flow yet; see `logs/replays.py`."""
-        return self.definition.replay is not None and self.definition.replay.waits
+        replay = self.definition.replay
+        return self.definition.is_unread or (replay is not None and replay.waits)
+
+    @property
+    def shard(self) -> Shard | None:
+        return self.definition.shard
+
+    @property
+    def suits_readers(self) -> bool:
+        """Whether it may run beside each reader of a divided source, without checkpoints."""
+        above = self.parent
+        is_near = above.suits_readers if isinstance(above, Derived) else above.is_divided
+        is_plain = type(self) is Derived and not (self.shard or self.definition.replay)
+        return is_near and is_plain and self.envelope.is_repeatable and self.sequenced
 
     @property
     def prefix(self) -> str:

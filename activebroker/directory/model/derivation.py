@@ -8,6 +8,7 @@ from enum import Enum, auto
 
 from activebroker.directory.model.parts import PlacedStage
 from activebroker.filters import Envelope
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.protocol.history import SpoolAnswer
 from activebroker.protocol.specs import Checkpoint, Had, Horizon, Offset, Offsets, Replay
 from activebroker.protocol.tables import Stretch
@@ -25,6 +26,9 @@ class Definition:
     replay: Replay | None = None  # it starts in the past, of a log or of spools
     gated: bool = False  # its filter is to begin at the marks of a switch
     restored: bool = False  # it begins anew, in place of a filter that was lost with its fabric
+    shard: Shard | None = None  # if it is one of a divided step; a revision may change its tracking
+    gathers: bool = False  # it is the union of such a step's shards, or a branch of that
+    is_unread: bool = False  # such a branch gets no events until the union has a consumer
 
 
 @dataclass(slots=True)

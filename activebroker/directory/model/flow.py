@@ -8,7 +8,8 @@ from functools import reduce
 from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay
 from activebroker.directory.model.parts import Outlet
-from activebroker.directory.model.roles import Keeper, Log, Partitioner
+from activebroker.directory.model.roles import Keeper, Log, Partitioner, Sink
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.protocol.history import SpoolAnswer
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offsets, Since, later, of_suppliers
 
@@ -86,7 +87,26 @@ class Flow:
             partitions=isinstance(made, Partitioner),
             root=self.channel.root.name,
             thins_after=_watermarks_begin(self.channel, self.inlet, self.outlet.supplier),
+            shard=_selected_for(made) if isinstance(made, Derived) else None,
+            rereads=self.rereads,
         )
+
+    @property
+    def rereads(self) -> bool:
+        """Whether a stage at another reader may send its events again."""
+        return isinstance(self.channel, Derived) and self.channel.suits_readers
+
+
+def _selected_for(made: Derived) -> Shard | None:
+    """The shard whose rows the outlets above a step select."""
+    if (shard := made.whole.shard) is None or not shard.exchanges or made.branches:
+        return None
+    own = shard.of_parent(made.prefix)
+    # A branch that counts its events cannot pass on progress.
+    is_whole = (
+        made.prefix and own.exchanges[0].tracking and (made.leaves_step or not made.sequenced)
+    )
+    return None if is_whole else own
 
 
 def _watermarks_begin(channel: Channel | Relay, inlet: Inlet, supplier: str | None) -> Offsets:
@@ -104,4 +124,4 @@ def _cuts(made: Derived) -> bool:
     """Whether a filter has to cut batches at given offsets."""
     if isinstance(made, Partitioner):
         return not made.aligns
-    return bool(made.envelope.tables)
+    return bool(made.envelope.tables) or (isinstance(made, Sink) and made.shard is not None)

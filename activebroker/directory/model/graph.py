@@ -108,6 +108,39 @@ class Graph:
         found = (each for each in self.channels.under(_READS) if table in _tables(each))
         return [e for e in found if isinstance(e, Derived) and (or_closed or not e.closed)]
 
+    def shards(self, whole: str) -> list[Derived]:
+        """The shards of the step that users know by this name, in their order. They are closed ones
+        only if no open channel has the name."""
+        found = [each for each in self.channels.under((_SHARD, whole)) if isinstance(each, Derived)]
+        other = self.channels.get(whole)
+        if any(not each.closed for each in found) or (other is not None and not other.closed):
+            found = [each for each in found if not each.closed]
+        count = max((each.shard.count for each in found if each.shard), default=0)
+        own = {
+            each.shard.number: each for each in found if each.shard and each.shard.count == count
+        }
+        return [own[number] for number in sorted(own)]
+
+    def lead(self, channel: Channel) -> Channel:
+        """The channel that keeps a step's dead letters: the last of its plan, or the first of its
+        shards."""
+        if not isinstance(channel, Derived) or (shard := channel.whole.shard) is None:
+            return channel.whole if isinstance(channel, Derived) else channel
+        return self.channels.get(shard.sibling(0).name, channel.whole)
+
+    def parts(self, channel: Channel) -> list[Derived]:
+        """The steps of a channel's plan, and of the plans of its fellow shards."""
+        if not isinstance(channel, Derived):
+            return []
+        own = channel.shard
+        names = [own.sibling(number).name for number in range(own.count)] if own else []
+        found = [each for each in map(self.channels.get, names) if isinstance(each, Derived)]
+        return [step for each in found or [channel] for step in each.steps]
+
+    def reporter(self, name: str) -> str:
+        """The name of the `lead` of the step that users know by this name."""
+        return next((each.name for each in self.shards(name)), name)
+
     def made(self, name: str) -> Made | None:
         """The derived channel, or the relay, of this name."""
         channel = self.channels.get(name)
@@ -484,6 +517,7 @@ class Graph:
 
 
 _ROOT, _JOINS, _KEPT, _CLOSED, _WRITES = "root", "joins", "kept", "closed", "writes"
+_SHARD = "shard"
 _KEEPS, _READS = "keeps", "reads"  # a table
 
 
@@ -519,7 +553,8 @@ def _ties(channel: Channel) -> list[Hashable]:
     first = next(iter(lineage.earlier), None)
     digests = (first.text, first.identity) if first else (lineage.text, channel.envelope.identity)
     kept = [(_KEPT, digest) for digest in dict.fromkeys(digests) if lineage.place]
-    return [channel.parent, *channel.branches, *[_JOINS] * bool(channel.branches), *kept]
+    whole = [(_SHARD, channel.shard.whole)] if channel.shard else []
+    return [channel.parent, *channel.branches, *[_JOINS] * bool(channel.branches), *kept, *whole]
 
 
 def _relay_labels(relay: Relay) -> list[Hashable]:

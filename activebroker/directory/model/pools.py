@@ -19,6 +19,7 @@ class Pool:
     kept_until: float = -math.inf  # without a step, for a program that waits for its actors
     requests: int = 0  # that are under way, and may put a step there
     is_ending: bool = False  # its actors are being asked whether they have work left
+    assigned: tuple[str, ...] = ()  # see `SharedLoad`
     report: PoolReport = field(default_factory=PoolReport)
 
 

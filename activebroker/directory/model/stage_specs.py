@@ -51,6 +51,8 @@ def stage_spec(
             renumbered=isinstance(made, Sink) and is_renumbered(made.parent),
             below_aligned=is_below_aligned(made),
             disorder=disorder_above(made) if made.envelope.alignment else (),
+            shard=made.shard,
+            rereads=made.suits_readers,
         ),
         stream=stage.stream,
         sequenced=began_sequenced(made),

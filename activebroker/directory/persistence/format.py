@@ -11,6 +11,8 @@ import msgspec
 
 from activebroker.events import TypeDescription
 from activebroker.filters.partitioned.part import Part
+from activebroker.filters.partitioned.shard import Shard
+from activebroker.protocol.sources import Readers
 from activebroker.protocol.specs import (
     BY_SUPPLIER,
     DIRECT,
@@ -45,6 +47,7 @@ DEVICE = "device"  # a `Device`, by supplier
 STRETCHES, LOADED = "stretches", "loaded"  # of a filter that reads tables
 RESTORED = "restored"  # of no channel: `Root.restore_era`, or 0 before the first start
 REUSED = "reused"  # of a log that the backup lacks: a `Reused`
+FAILED_UP_TO = "failed up to"  # by supplier; see `recovery/reread_letters.py`
 SOURCE, CURSOR = "source", "cursor"
 MEMBER, AUDIT = "member", "audit"  # of no channel: an `Invited` and an `AuditEntry`
 POOL = "pool"  # of no channel: a `PoolSpec`, by its name
@@ -88,6 +91,9 @@ class Derivation(msgspec.Struct, frozen=True):
     generation: int = 0
     behind: tuple[str, ...] = ()
     relieves: str = ""
+    shard: Shard | None = None
+    gathers: bool = False
+    is_unread: bool = False
 
 
 class Declaration(msgspec.Struct, frozen=True):
@@ -108,6 +114,7 @@ class StoredSource(msgspec.Struct, frozen=True):
     paused: bool = False
     keep: bool = False
     outcome: Activity | None = None  # once it has finished or failed
+    readers: Readers | None = None  # if it is divided
 
 
 class Output(msgspec.Struct, frozen=True):

@@ -358,6 +358,9 @@ def _declaration(channel: Channel) -> Declaration:
         generation=channel.recovery.generation,
         behind=channel.recovery.behind,
         relieves=channel.placement.relieves,
+        shard=channel.shard,
+        gathers=channel.definition.gathers,
+        is_unread=channel.definition.is_unread,
     )
     versions = None if channel.versions is channel.parent.versions else tuple(channel.versions)
     return Declaration(channel.type, versions, derivation=derivation)

@@ -22,10 +22,12 @@ from activebroker.core.errors import (
     DataUnavailable,
     NameTaken,
     PayloadRefused,
+    UnknownPlace,
 )
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT
 from activebroker.directory.engine.changes import Change, Together, Until
 from activebroker.directory.engine.context import Context, Done
+from activebroker.directory.engine.hops import lineage
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.derivations import Derivations
@@ -56,8 +58,11 @@ from activebroker.directory.pipelines.places import (
     used_brokers,
 )
 from activebroker.directory.pipelines.removal import Removal
+from activebroker.directory.placement.at_readers import ReaderPlacement
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.moves import Moves
+from activebroker.directory.placement.pools import Pools
+from activebroker.directory.placement.rescaling import among
 from activebroker.directory.plans import plan
 from activebroker.directory.plans.deployment import add_step
 from activebroker.directory.recovery import dead_letters
@@ -66,7 +71,8 @@ from activebroker.directory.recovery.teardown import Teardown
 from activebroker.filters import Envelope
 from activebroker.filters.shipping.next_version import version_of
 from activebroker.protocol.orders import Deploy, Undeploy
-from activebroker.protocol.pipelines import PipelineInfo, Revision, Step
+from activebroker.protocol.pipelines import READERS, PipelineInfo, Revision, Step
+from activebroker.protocol.pools import PoolSpec
 from activebroker.protocol.requests import (
     ApplyPipeline,
     ChangeRequest,
@@ -97,6 +103,8 @@ class Applier:
     upgrades: StoppedUpgrades
     sources: Sources
     obstacle_of: Callable[[ChangeRequest], str | None]
+    pools: Pools
+    at_readers: ReaderPlacement
 
     def names(self, body: ReadPipeline | ApplyPipeline) -> list[str]:
         """The names that a request uses or may create."""
@@ -147,6 +155,16 @@ class Applier:
         if new.number != last.number + 1:
             text = f"Another process has applied revision {last.number} meanwhile. Apply again."
             raise ApplyFailed(text, cause=Cause.OUTDATED)
+        coming = (
+            e
+            for e in new.steps
+            if e.name in (*body.moved, *body.replaced, *body.spliced) or not self._exists(e.name)
+        )
+        with self.pools.held(_pools(new, coming)):
+            yield from self._apply(body, history, last)
+
+    def _apply(self, body: ApplyPipeline, history: list[Revision], last: Revision) -> Change[None]:
+        new, context = body.revision, self.context
         staying = {step.name for step in new.steps}.difference(body.replaced)
         gone = [e for e in (*(s.name for s in last.steps), *body.replaced) if e not in staying]
         removed = [each for e in self._derived(dict.fromkeys(gone)) for each in e.steps]
@@ -175,6 +193,7 @@ class Applier:
         early = [e for e in early if all(e.parents[0] != other.name for other in added)]
         try:
             self._check_disks()
+            yield from self.at_readers.gather(self._in_cutover(body, new, removed), body.patience)
             yield from self._add_steps(replace(new, steps=tuple(early)), places)
             for table, envelope in self._resized(body):
                 if not self.upgrades.is_dormant(table):
@@ -199,6 +218,10 @@ class Applier:
         for table, envelope in (resized := self._resized(body)):
             table.take(envelope)
             context.recorder.declare(table.name)
+        for step in (each for each in new.steps if each.shard is not None):
+            for channel in (each for each in self._derived([step.name]) if each not in removed):
+                channel.definition.shard = step.shard
+                context.recorder.declare(channel.name)
         self._commit(new, removed)
         removal.commit()
         yield Until(self._when_stored)
@@ -248,10 +271,21 @@ class Applier:
             if table.envelope.table != step.envelope.table
         ]
 
+    def _in_cutover(
+        self, body: ApplyPipeline, new: Revision, removed: list[Derived]
+    ) -> list[Derived]:
+        """The steps that may have to pause."""
+        found = self._derived(each.channel for each in body.upgrades)
+        for head in (each for each in self._parents(new) if each not in removed):
+            above = lineage(head) if body.spliced else removed
+            found += [head, *(each for each in above if isinstance(each, Derived))]
+        return found
+
     def _in_the_way(self, removed: list[Derived], added: list[Step]) -> list[Derived]:
         """The removed steps that have the name of a new one, or refer to it as their table."""
         graph, names = self.context.graph, {step.name for step in added}
         readers = [each for name in names for each in graph.readers(name) if each in removed]
+        readers += [each for each in removed if each.whole.name in names]
         names.update(each.whole.name for each in (*readers, *graph.below(*readers)))
         return [each for each in removed if each.whole.name in names]
 
@@ -305,11 +339,15 @@ class Applier:
 
     def _try(self, new: Revision, places: Places, step: Step) -> Change[None]:
         """Load a new filter, or the sink of a URL, at its place, without events."""
-        at, sink = places.of(step), step.connector if step.kind == "sink" else None
+        if step.gathers:
+            return
+        at = places.host() if step.at == READERS else places.of(step)
+        sink = step.connector if step.kind == "sink" else None
         if not (step.kind == "filter" or (sink and sink.settings)) or at == SUPPLIER:
             return
         node, id = new.owner if at in FIXED_PLACES else at, self.context.graph.new_id()
         spec = StageSpec(id, step.name, "python", step.envelope, new.owner, proof="instance")
+        spec = replace(spec, input=replace(spec.input, shard=step.shard))
         if sink is not None:  # with another id, or its status would pass for the real one's
             role = SinkRole(replace(sink, id=f"trial{id}"), is_trial=True)
             spec = replace(spec, engine=Sink.engine, role=role)
@@ -385,7 +423,8 @@ class Applier:
                 body.spliced[step.name],
                 source_named(graph, step.parents[0]),
             )
-            at, definition = places.of(step), Definition(blank, new.owner)
+            at = places.host() if step.at == READERS else places.of(step)
+            definition = Definition(blank, new.owner, shard=step.shard)
             if at == SUPPLIER:
                 text = (
                     f"{step.name!r} cannot be inserted at its suppliers. Insert it, then move it."
@@ -432,6 +471,8 @@ class Applier:
                 sink=step.connector,
                 partitioning=places.partitioning(step),
                 partial=step.partial,
+                shard=step.shard,
+                gathers=step.gathers,
             )
             yield from self.derivations.derive(body, self.upgrades.is_parked, starts=False)
             for channel in self._derived([step.name]) if known is None else ():
@@ -450,6 +491,11 @@ class Applier:
         for at in (at for e in missing if is_early or is_pinned(e) for at in brokers_of(e)):
             if at not in self.context.members:
                 return f"Broker {at!r} is away"
+        try:
+            with self.pools.held(_pools(revision, missing)):
+                pass
+        except UnknownPlace as error:
+            return str(error)
         known = (name for name in _names(revision) if name in self.context.graph.channels)
         return next(filter(None, map(self.obstacle_of, map(CloseChannel, known))), None)
 
@@ -500,26 +546,37 @@ class Applier:
                 is_local = at == CONSUMER if known is None else known.stored.local
                 adding = AddSource(step.parents[0], step.connector, step.type, new.owner)
                 place = None if is_local else at
+                adding = replace(adding, readers=step.readers if known is None else None)
                 yield from self.sources.add(
                     replace(adding, at=place, paused=step.paused, keep=step.keep)
                 )
-                if known is None and places.is_away(step.at):
+                if known is None and places.is_away(step.at) and step.readers is None:
                     self.sources.assign(step.name, step.at)
 
     def _move(self, new: Revision, places: Places, step: Step, patience: float) -> Change[None]:
         """A step stays where it is if all its brokers are away."""
-        if step.kind == "source" and places.is_away(step.at):
+        if step.kind == "source" and places.is_away(step.at) and step.readers is None:
             self.sources.assign(step.name, step.at)
             return
         if step.kind == "source":
-            yield from self.sources.change(ChangeSource(step.parents[0], step.name, place=step.at))
+            change = ChangeSource(step.parents[0], step.name, readers=step.readers)
+            yield from self.sources.change(replace(change, place=places.of(step)))
             return
-        to, *others = places.present(step) or [step.at]
-        if not places.is_away(to):
-            yield from self.moves.move(Move(step.name, to, new.owner, patience, tuple(others)))
+        to, *others = places.present(step) or [places.of(step) if step.pool else step.at]
+        move = Move(step.name, to, new.owner, patience, tuple(others), step.pool)
+        if step.gathers and not places.is_away(to):
+            yield from self.moves.relocate(among(self._derived([step.name]), [to]), move)
+        elif not (places.is_away(to) or to == READERS):
+            yield from self.moves.move(move)
         for channel in self._derived([step.name]):
             places.note(step, channel)
         self.context.recorder.declare(step.name)
+
+
+def _pools(revision: Revision, steps: Iterable[Step]) -> Iterator[PoolSpec]:
+    """The pools that these steps of a revision need."""
+    common = revision.place and revision.place.pool
+    return filter(None, (common if each.at == READERS else each.pool for each in steps))
 
 
 def _names(revision: Revision) -> Iterator[str]:

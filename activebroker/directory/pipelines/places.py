@@ -17,8 +17,11 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.names import central_brokers
 from activebroker.directory.model.parts import CONSUMER, FIXED_PLACES, SUPPLIER
-from activebroker.protocol.pipelines import ANYWHERE, Revision, Running, Step
+from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, Revision, Running, Step
+from activebroker.protocol.sources import Readers
 from activebroker.protocol.specs import Partitioning
+
+_NO_BROKERS = ANYWHERE, POOL, READERS, *FIXED_PLACES
 
 
 class Places:
@@ -31,6 +34,10 @@ class Places:
     def of(self, step: Step) -> str:
         """By default a step runs beside its parent, so that no link is between them."""
         brokers = central_brokers(self._context.members)
+        if step.pool is not None:
+            return self._in_pool(step)
+        if step.at == READERS:
+            return SUPPLIER if self._is_at_readers(step) else self.host()
         if self.is_away(step.at):
             return next(iter(self.present(step)), "") or self._substitute(step.at)
         if step.at != ANYWHERE:
@@ -43,20 +50,54 @@ class Places:
         known = (at for at in chain(above, coming) if at in brokers)
         return next(known, min(brokers, default=CONSUMER))
 
+    def host(self) -> str:
+        """Where a step runs while it is not at the readers."""
+        return next(iter(self._all(self._revision.place)), "") or self._substitute(READERS)
+
+    def _is_at_readers(self, step: Step) -> bool:
+        """Whether a new step can start there: its parent has no place of its own just now."""
+        parent = self._context.graph.channels.get(step.parents[0])
+        return parent is None or parent.closed or not parent.recovers
+
+    def _all(self, places: Readers | None) -> list[str]:
+        """Those of some places that are there."""
+        context = self._context
+        if places is None or places.pool is None:
+            return [each for each in (places.brokers if places else ()) if each in context.members]
+        if (pool := context.pools.get(places.pool.name)) is None:
+            return []
+        return list(context.places_in(pool) if pool.spec.shared else context.actors_of(pool))
+
+    def _in_pool(self, step: Step) -> str:
+        """Shards with one number feed each other, so they share an actor."""
+        if not (actors := self._all(Readers(pool=step.pool))):
+            raise UnknownPlace(f"The actors of {step.name!r} were lost.", cause=Cause.PROCESS_LOST)
+        if (shard := step.shard) is None:
+            return actors[0]
+        for other in self._context.graph.derived:
+            is_like = other.shard and replace(shard, whole=other.shard.whole).name == other.name
+            if is_like and not other.closed and other.at in actors:
+                return other.at
+        return actors[shard.number % len(actors)]
+
     def partitioning(self, step: Step) -> Partitioning | None:
         """The brokers that are there share the key groups."""
         brokers = tuple(self.present(step) or [self.of(step)])
         return step.partitioning and replace(step.partitioning, brokers=brokers)
 
     def present(self, step: Step) -> list[str]:
+        if step.pool is not None and step.partitioning is not None:
+            return self._all(Readers(pool=step.pool))[: step.partitioning.groups]
         return [each for each in brokers_of(step) if not self.is_away(each)]
 
     def is_away(self, at: str) -> bool:
-        return at not in (ANYWHERE, *FIXED_PLACES) and at not in self._context.members
+        return at not in _NO_BROKERS and at not in self._context.members
 
     def note(self, step: Step, channel: Derived) -> None:
         """Let a channel ask for the broker of its step, if that is away."""
-        if self.is_away(step.at):
+        if step.at == READERS:
+            channel.placement.asked = SUPPLIER
+        elif self.is_away(step.at):
             channel.placement.asked, channel.placement.instead = step.at, f"{step.at!r} is away."
 
     def _substitute(self, away: str) -> str:
@@ -76,8 +117,8 @@ class Places:
 
 def brokers_of(step: Step) -> list[str]:
     """The brokers that a step names."""
-    named = step.partitioning.brokers if step.partitioning else [step.at]
-    return [at for at in named if at not in (ANYWHERE, *FIXED_PLACES)]
+    spread = step.partitioning or step.readers
+    return [at for at in (spread.brokers if spread else [step.at]) if at not in _NO_BROKERS]
 
 
 def used_brokers(history: Iterable[Revision], running: Iterable[Running]) -> tuple[str, ...]:

@@ -13,10 +13,14 @@ from activebroker.core.errors import Cause, DataUnavailable
 from activebroker.directory.engine.context import Context
 from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.model.pools import pool_with
 from activebroker.directory.model.roles import Keeper, Log, Merger, PartialAggregator, Sink
 from activebroker.protocol.pipelines import (
     FORMAT,
     KEPT_REVISIONS,
+    POOL,
+    READERS,
     REVISION,
     Kind,
     Revision,
@@ -82,31 +86,36 @@ def running(
         if source is not None and not source.removed:
             stored, parents = source.stored, (source.channel.name,)
             step = Step(name, "source", parents, stored.type, stored.at, connector=stored.spec)
-            found[name] = Running(replace(step, keep=stored.keep), obstacle=owners.get(name, ""))
+            pool = stored.readers and stored.readers.pool
+            step = replace(step, keep=stored.keep, readers=stored.readers, pool=pool)
+            found[name] = Running(step, obstacle=owners.get(name, ""))
         elif isinstance(channel, Derived) and not channel.closed:
             why = owners.get(name, "")
             if channel.definition.lease is not None or channel.envelope.author or channel.outer:
                 why = "it is not kept, or is another's"
-            found[name] = replace(_describe(channel), obstacle=why)
+            found[name] = replace(_describe(context, channel), obstacle=why)
         elif channel is not None and not channel.closed:
             step = Step(name, "filter", (), channel.type)
             found[name] = Running(step, obstacle="it is a channel with suppliers")
     return found
 
 
-def _describe(channel: Derived) -> Running:
+def _describe(context: Context, channel: Derived) -> Running:
     heads, first = channel.heads, channel.steps[0]
     half = first if isinstance(first, PartialAggregator) and first is not channel else None
     partitioning = None
     if isinstance(channel, Merger):
         brokers = tuple(dict.fromkeys(each.placement.asked for each in channel.branches))
         partitioning = Partitioning(brokers, channel.part.groups, channel.part.ordered)
+    pool, at = pool_with(context.pools, channel), channel.placement.asked
+    if at == SUPPLIER and channel.suits_readers:
+        pool, at = None, READERS
     step = Step(
         channel.name,
         _KINDS.get(type(channel), "filter"),
         tuple(each.parent_name for each in heads),
         channel.type,
-        channel.placement.asked,
+        at if pool is None else POOL,
         envelope=channel.envelope,
         branches=tuple((each.parent_name, each.envelope) for each in channel.entry.branches),
         partial=half.envelope if half else None,
@@ -114,6 +123,9 @@ def _describe(channel: Derived) -> Running:
         since={e.parent_name: e.definition.replay.start for e in heads if e.definition.replay},
         log=channel.spec if isinstance(channel, Log) else None,
         connector=channel.spec if isinstance(channel, Sink) else None,
+        shard=channel.shard,
+        gathers=channel.definition.gathers,
+        pool=pool and pool.spec,
     )
     closed = channel.outlived_parents
     return Running(step, channel.sequenced, half=half.name if half else "", closed_parents=closed)

@@ -26,6 +26,7 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
+from activebroker.directory.model.spools import is_at_suppliers
 from activebroker.directory.placement.moves import Moves
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
@@ -106,7 +107,9 @@ class SupplierPlacement:
 
     def _beside(self, child: Derived) -> Change[None]:
         """Put a filter beside each supplier that has none yet."""
-        if sources := [each.node for each in child.parent.outlets.values() if each.source]:
+        fed = child.parent.root if is_at_suppliers(child.parent) else child.parent
+        sources = [each.node for each in fed.outlets.values() if each.source]
+        if sources and not child.suits_readers:
             yield from self._instead(child, HAS_SOURCE, sources[0])
             return
         try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import reduce
 
 from msgspec.structs import replace
@@ -45,7 +45,7 @@ from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet
 from activebroker.directory.model.pools import pool_with
 from activebroker.directory.model.roles import Log, Partitioned, Partitioner, Sink
 from activebroker.directory.model.spools import is_at_suppliers
-from activebroker.directory.placement.rescaling import rescaled
+from activebroker.directory.placement.rescaling import among, rescaled
 from activebroker.directory.placement.state_precopy import copy_ahead
 from activebroker.directory.recovery import stopped_filters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
@@ -143,7 +143,14 @@ class Moves:
     def move(self, body: Move) -> Change[None]:
         """Move a derived channel's filter, and then its branches, if it has several parents; or the
         sequencer of a channel. Raises MoveFailed, or an error about the request."""
+        if shards := [each for each in self._graph.shards(body.channel) if not each.closed]:
+            yield from self.relocate(among(shards, [body.to, *body.others]), body)
+            return
         named = channel_named(self._graph, body.channel, or_part=True)
+        if body.to == SUPPLIER and isinstance(named, Derived) and named.suits_readers:
+            named.placement.asked = SUPPLIER  # see `at_readers.py`
+            self._context.recorder.update(named)
+            return
         if isinstance(named, Partitioned):
             yield from self._move_parts(named, body)
             return
@@ -214,6 +221,24 @@ class Moves:
             finally:
                 self._context.recorder.update(each)
         return None
+
+    def relocate(self, moves: Mapping[Derived, str], body: Move) -> Change[None]:
+        """Move steps one after the other, each to its broker or actor. Raises as `move` does."""
+        for to in moves.values():
+            broker_named(self._members, to)
+        for step, to in moves.items():
+            has_lost = yield from self._queue.catch_up()
+            if has_lost and not (self.is_whole(step) and to in self._members):
+                raise MoveInterrupted(
+                    f"A process was lost while the parts of {body.channel!r} moved. They run where "
+                    "they are now: move again.",
+                    cause=Cause.PROCESS_LOST,
+                    channel=body.channel,
+                )
+            try:
+                yield from self._move(step, replace(body, channel=step.name, to=to, others=()))
+            finally:
+                self._context.recorder.update(step)
 
     def is_whole(self, channel: Derived) -> bool:
         """Whether a move can continue after processes were lost: the channel is open, and no filter
@@ -317,7 +342,8 @@ class Moves:
         if channel.unfed:
             feeds = list(channel.parent.outlets.values())
         stays = f"Channel {channel.name!r} stays where it was"
-        if any(outlet.source for outlet in feeds):
+        fed = channel.root.outlets.values() if is_at_suppliers(channel.parent) else feeds
+        if any(outlet.source for outlet in fed) and not channel.suits_readers:
             stays += ": its parent has a source"
             check(stays, Feature.MOVE_TO_SUPPLIER, Feature.SOURCE, channel=channel.name)
         if relay := next(filter(None, map(self._graph.relay_at, feeds)), None):

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
@@ -22,12 +23,15 @@ from activebroker.core.timeouts import LAUNCHER_TIMEOUT, UNUSED_POOL_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.polls import poll
 from activebroker.directory.engine.request_queue import gather
+from activebroker.directory.handlers.sources import Source
 from activebroker.directory.model.channels import Derived, Made
+from activebroker.directory.model.graph import origins
 from activebroker.directory.model.names import channel_named, supplier_named
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.pools import Pool, pool_with
 from activebroker.directory.model.roles import Log, Merger, Partitioned, Sink
 from activebroker.directory.persistence.format import POOL
+from activebroker.directory.placement.shared_pools import shared_load
 from activebroker.protocol.orders import ReportNode, StepDown
 from activebroker.protocol.pools import Launch, PoolLoad, PoolSpec, StepLoad, SyncPools
 from activebroker.protocol.requests import Derive, Move, Offload
@@ -43,6 +47,7 @@ class Pools:
         self._context = context
         self._graph = context.graph
         self._pools = context.pools
+        self.sources: Mapping[str, Source] = {}  # all of the fabric
         self._launcher = ""
         self._heard_at = self._reviewed_at = -math.inf
 
@@ -57,6 +62,18 @@ class Pools:
         are enough of them. The caller has to `release` the pool."""
         assert body.pool is not None
         spec, count = self._wanted(body, body.pool)
+        pool = self.started(spec)
+        first, *others = self._context.actors_of(pool)[:count]
+        if isinstance(body, Derive):
+            spread = body.partitioning and replace(body.partitioning, brokers=(first, *others))
+            return replace(body, at=first, partitioning=spread), pool
+        if isinstance(body, Move):
+            return replace(body, to=first, others=tuple(others)), pool
+        return replace(body, to=first), pool
+
+    def started(self, spec: PoolSpec) -> Pool:
+        """The pool, which the caller has to `release`. Raises UnknownPlace until it has its least
+        number of actors."""
         if not self._launchers():
             remedy = "Start the fabric as a RayFabric, or name a broker."
             raise UnknownPlace(f"{NO_LAUNCHER} {remedy}", cause=Cause.NO_BROKER)
@@ -72,13 +89,27 @@ class Pools:
                 pool=spec.name,
             )
         pool.requests += 1
-        first, *others = actors[:count]
-        if isinstance(body, Derive):
-            spread = body.partitioning and replace(body.partitioning, brokers=(first, *others))
-            return replace(body, at=first, partitioning=spread), pool
-        if isinstance(body, Move):
-            return replace(body, to=first, others=tuple(others)), pool
-        return replace(body, to=first), pool
+        pool.assigned = pool.assigned or tuple(actors[: spec.most])
+        return pool
+
+    @contextmanager
+    def held(self, specs: Iterable[PoolSpec]) -> Iterator[None]:
+        """These pools, `started`. While one lacks actors, all are kept for a repeated request."""
+        started, lacking = [], None
+        for spec in {each.name: each for each in specs}.values():
+            try:
+                started.append(self.started(spec))
+            except UnknownPlace as error:
+                lacking = lacking or error
+        try:
+            if lacking is not None:
+                raise lacking
+            yield
+        finally:
+            for pool in started:
+                self.release(pool)
+                if lacking is not None:
+                    self.awaited(pool.spec.name)
 
     def _wanted(self, body: Derive | Move | Offload, spec: PoolSpec) -> tuple[PoolSpec, int]:
         """The pool for a request, and how many of its actors the request takes. A filter that
@@ -90,6 +121,9 @@ class Pools:
                     "actors=1."
                 )
             return spec, spec.most
+        if isinstance(body, Move) and (shards := self._graph.shards(body.channel)):
+            most = min(spec.most, len(shards))
+            return replace(spec, least=min(spec.least, most), most=most, shared=True), most
         channel = channel_named(self._graph, body.channel)
         groups = len(channel.branches) if isinstance(body, Move) and type(channel) is Merger else 1
         if isinstance(body, Offload):
@@ -99,7 +133,8 @@ class Pools:
             raise UnknownPlace(text, cause=Cause.NO_BROKER)
         elif isinstance(channel, Derived):
             own = pool_with(self._pools, channel)
-            if own is not None and not channel.beside and own.spec.options == spec.options:
+            is_own = own is not None and not (channel.beside or own.spec.shared)
+            if own is not None and is_own and own.spec.options == spec.options:
                 spec = replace(spec, name=own.spec.name)
         if spec.least > groups:
             has = f"{spec.least} actors are too many for channel {channel.name!r}"
@@ -122,6 +157,14 @@ class Pools:
         pool.kept_until = self._context.now + UNUSED_POOL_TIMEOUT
         return self._status(pool, ())
 
+    def names(self, name: str) -> list[str]:
+        """The channels with suppliers above the steps and sources of a pool."""
+        if (pool := self._pools.get(name)) is None:
+            return []
+        roots = [each.root for each in self._steps()[pool]]
+        roots += [each.channel for each in self._reading(pool)]
+        return sorted({name for root in roots for name in origins(root)})
+
     def rows(self) -> list[PoolStatus]:
         steps = self._steps()
         return [self._status(pool, steps[pool]) for pool in self._pools.values()]
@@ -130,14 +173,32 @@ class Pools:
         context, spec = self._context, pool.spec
         own = [each.whole for each in steps if isinstance(each, Derived) and not each.beside]
         channel = next((each.name for each in own), "") or next((e.root.name for e in steps), "")
+        channel = (channel and self._known_as(channel)) or next(
+            (e.name for e in self._reading(pool)), ""
+        )
         leaving = [e for e in context.leaving if context.members[e].pool == spec.name]
         report = pool.report if self._launchers() else replace(pool.report, waits=NO_LAUNCHER)
         actors = context.actors_of(pool)
         return PoolStatus(spec.name, channel, spec.least, spec.most, actors, leaving, report)
 
+    def _known_as(self, name: str) -> str:
+        channel = self._graph.channels.get(name)
+        return channel.shard.whole if isinstance(channel, Derived) and channel.shard else name
+
+    def _reading(self, pool: Pool) -> list[Source]:
+        """The sources of a pool, and those that still have a reader there."""
+        return [
+            each
+            for each in self.sources.values()
+            if ((own := each.stored.readers) and own.pool and own.pool.name == pool.spec.name)
+            or any(run.member.pool == pool.spec.name for run in each.reading)
+        ]
+
     def _steps(self) -> dict[Pool, list[Made]]:
         steps: dict[Pool, list[Made]] = defaultdict(list)
         for made in self._graph.all_made() if self._pools else ():
+            if isinstance(made, Derived) and made.suits_readers and not made.recovers:
+                continue  # its stages need an actor only as long as its readers do
             if not (isinstance(made, Derived) and made.closed and not made.stages):
                 # An actor's outlet may still retain what it has made before a move.
                 hosts = (self._context.members.get(node) for node, _ in made.places)
@@ -163,7 +224,7 @@ class Pools:
             self._wake_launcher()
 
     def _is_asked_for(self, pool: Pool) -> bool:
-        return bool(pool.requests) or self._context.now < pool.kept_until
+        return bool(pool.requests or self._reading(pool)) or self._context.now < pool.kept_until
 
     def _end_when_empty(self, pool: Pool) -> None:
         """The filter of a closed channel still works off its backlog, which only its nodes know."""
@@ -175,7 +236,12 @@ class Pools:
 
     def _end(self, pool: Pool, nodes: Any, error: ActiveBrokerError | None) -> None:
         pool.is_ending = False
-        if error or any(each.stages or each.flows for each in nodes):
+        idle = {
+            id for e in self._graph.derived if e.suits_readers and not e.recovers for id in e.stages
+        }
+        busy = (e.id for each in nodes or () for e in each.stages)
+        sending = (e.outlet for each in nodes or () for e in each.flows)
+        if error or not idle.issuperset([*busy, *sending]):
             return
         # A consumer that hears of the actor's end before that of its flow takes it for lost.
         if any(link.unacknowledged for each in nodes for link in each.links.values()):
@@ -227,6 +293,14 @@ class Pools:
         steps, loads = self._steps(), []
         for pool in self._pools.values():
             status = self._status(pool, steps[pool])
+            if pool.spec.shared:
+                sources = self._reading(pool)
+                used = [node for made in steps[pool] for node, _ in made.places]
+                used += [run.member.name for each in sources for run in each.reading]
+                shared = shared_load(self._context, pool, sources, nodes)
+                shared = replace(shared, is_spread=shared.is_spread or bool(pool.requests))
+                loads.append(PoolLoad(pool.spec, status, [], list(dict.fromkeys(used)), shared))
+                continue
             merger = self._graph.channels.get(status.channel)
             # While a request moves its key groups in or out, the launcher must not move them too.
             scales = isinstance(merger, Merger) and not (pool.requests or merger.closed)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from activebroker.core.combinations import Feature, check
@@ -29,6 +29,25 @@ def rescaled(channel: Partitioned, brokers: Sequence[str]) -> dict[Derived, str]
         moves |= {each: beside for each in entry.branches if each.at != beside}
     leaving = reassigned(owners, brokers)
     return moves | {each: leaving[each.name] for each in groups if each.name in leaving}
+
+
+def among(steps: Sequence[Derived], places: Sequence[str]) -> dict[Derived, str]:
+    """The steps to move so that these places have equal shares of the shards and key groups, and
+    have all other steps. Shards with one number stay together, since they feed each other."""
+    owners: dict[int, dict[str, str]] = defaultdict(dict)  # by the number of shards
+    for step in steps:
+        if step.shard is not None:
+            owners[step.shard.count].setdefault(str(step.shard.number), step.at)
+    targets = {count: own | reassigned(own, places) for count, own in owners.items()}
+    moves: dict[Derived, str] = {}
+    for step in steps:
+        if isinstance(step, Merger):
+            moves |= rescaled(step, places[: len(step.branches)])
+            continue
+        to = step.at if step.at in places else places[0]
+        to = to if step.shard is None else targets[step.shard.count][str(step.shard.number)]
+        moves |= {each: to for each in (step, *step.branches) if each.at != to}
+    return moves
 
 
 def reassigned(owners: Mapping[str, str], brokers: Sequence[str]) -> dict[str, str]:

@@ -60,7 +60,8 @@ def plan_for(
     elif body.sink is not None:
         role = SinkRole(body.sink, is_new=True)
     definition = Definition(
-        body.envelope, body.node, body.lease, right, replay, body.gated, restored
+        *(body.envelope, body.node, body.lease, right, replay, body.gated, restored),
+        *(body.shard, body.gathers),
     )
     plan = [Step(name, role, (parent.name,), body.at, body.envelope.output, definition)]
     if body.partitioning is not None:
@@ -130,7 +131,10 @@ def _joined(
     branches = []
     for parent, envelope in envelopes:
         (source, replay), role = inputs[parent], BranchRole(branch_prefix(parent))
-        definition = replace(step.definition, envelope=envelope, replay=replay)
+        own = step.definition
+        definition = replace(
+            own, envelope=envelope, replay=replay, shard=None, is_unread=own.gathers
+        )
         branches.append(Step(named(parent), role, (source.name,), step.at, source.type, definition))
     return [*branches, _fed_by(branches, step)]
 

@@ -21,7 +21,7 @@ from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.parts import PlacedStage
 from activebroker.directory.model.roles import JoinBranch, Keeper, Log, Sink
 from activebroker.directory.model.spools import devices_at, is_at_suppliers
-from activebroker.directory.recovery import batch_letters, catch_up, stopped_filters
+from activebroker.directory.recovery import batch_letters, catch_up, reread_letters, stopped_filters
 from activebroker.events import projection_of
 from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.copies import BLOCK
@@ -57,9 +57,10 @@ def posted(context: Context, body: LettersPosted) -> None:
         return  # the stage is of an earlier channel, or its successor gets these events again
     ledger = ledger_of(context, channel)
     is_final = not (channel.recovers or channel.closed)
-    if failed := batch_letters.without_repeats(context, body, is_final):
+    failed = batch_letters.without_repeats(context, body, is_final)
+    if failed := reread_letters.without_repeats(context, channel, failed, is_final):
         ledger.post(failed, body.types)
-        failure_reports.report(context, channel.whole, failed)
+        failure_reports.report(context, context.graph.lead(channel), failed)
         if isinstance(channel, Keeper) and (letters := failed[-1].letters):
             channel.last_error = letters[-1].error
         if any(each.stream.endswith(WITHOUT_INPUT) for each in failed):
@@ -122,7 +123,7 @@ def _report_unread(context: Context, channel: Derived, letters: list[Letter]) ->
 
 def checkpointed(context: Context, channel: Derived, replayed: Replayed | None) -> None:
     """A filter has a new checkpoint, which has the effects of what was `replayed`."""
-    if replayed is not None or context.records.of(SPAN, channel.whole.name):
+    if replayed is not None or context.records.of(SPAN, context.graph.lead(channel).name):
         ledger, last = ledger_of(context, channel), channel.checkpoint or Checkpoint({}, {}, {})
         ledger.commit(lambda span: span.is_covered(last.inputs, last.failures))
         if replayed is not None:
@@ -155,7 +156,7 @@ def closed(context: Context, channel: Channel) -> None:
     """A channel's records are about to be dropped."""
     channel.remains = channel.remains or Remains(context.records, channel.name)
     if isinstance(channel, Derived):
-        channel.whole.letter_nodes |= {node for node, _ in channel.places}
+        context.graph.lead(channel).letter_nodes |= {node for node, _ in channel.places}
     if blocks := [e for e in channel.remains.of(BLOCK, channel.name) if e.startswith(BLOCK_PREFIX)]:
         context.records.pinned |= dict.fromkeys(ledger_of(context, channel).tally.feeds, blocks)
 
@@ -174,7 +175,7 @@ def read(
     ledger, blocks = ledger_of(context, channel), blocks or {}
     needed = () if body.after is None else ledger.store.blocks_after(body.after)
     if not (lacking := [name for name in needed if name not in blocks]):
-        return done(ledger.page(body.after, blocks, _running(channel)), None)
+        return done(ledger.page(body.after, blocks, _running(context, channel)), None)
     if lacking == asked:
         text = (
             f"Dead letters of channel {channel.name!r} cannot be read from the disk. Restart the "
@@ -203,11 +204,12 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
         text = f"Not all dead letters of channel {channel.name!r} were replayed: {why}."
         return ReplayFailed(text, cause=cause, channel=channel.name)
 
-    if any(each.stopped for each in channel.steps):
+    parts = {each.name: each for each in graph.parts(channel)}
+    if any(each.stopped for each in parts.values()):
         raise failure("an error has stopped its filter. Upgrade it first", Cause.FILTER_FAILED)
     # A filter that was recovered first makes again what it had made, of the same states. And
     # a stream is not over here while a log above has yet to send its last events.
-    if not (yield from wiring.pushdown.flush(channel, until, _is_below_log(channel))):
+    if not (yield from flush_parts(context, wiring, channel, until, _is_below_log(channel))):
         raise failure(
             "its filter has not had its earlier events in time (is a consumer slow?). Try again",
             Cause.TIMEOUT,
@@ -231,7 +233,6 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
     ledger = ledger_of(context, channel)
     sent = {name: projection_of(each) for name, each in ledger.types(letters).items()}
     fitting = [each for each in letters if _suffices(sent[each.type], channel, each.supplier)]
-    parts = {each.name: each for each in channel.inner}
     by_part: dict[Derived, list[Letter]] = {}
     for letter in fitting:
         by_part.setdefault(parts.get(letter.part, channel), []).append(letter)
@@ -276,6 +277,16 @@ def replay(context: Context, wiring: Wiring, body: ReplayLetters) -> Change[Roun
     return Round(replayed, listed[-1].number, upto, len(letters) - len(fitting), awaited)
 
 
+def flush_parts(
+    context: Context, wiring: Wiring, channel: Derived, until: float, backlogs: bool
+) -> Change[bool]:
+    """Wait until a filter has had its earlier events, in all its shards."""
+    for each in dict.fromkeys(step.whole for step in context.graph.parts(channel)):
+        if not (yield from wiring.pushdown.flush(each, until, backlogs)):
+            return False
+    return True
+
+
 def _due(
     context: Context, channel: Derived, body: ReplayLetters, listed: list[Letter], behind: set[str]
 ) -> tuple[list[Letter], tuple[str, ...]]:
@@ -285,7 +296,7 @@ def _due(
     is_beside = any(map(is_at_suppliers, (channel, *channel.inner)))
     undecided = ledger.undecided(away.union(forgotten(root) if is_beside else ()))
     if body.numbers is None:
-        chosen -= ledger.doubted(_running(channel))
+        chosen -= ledger.doubted(_running(context, channel))
         # Another device lacks the state that is in the spool. Without any, the caller raises.
         is_tied = _has_state(channel) and bool(channel.stages)
         absent = {letter.number for letter in listed if letter.supplier in away}
@@ -302,9 +313,10 @@ def _due(
 
 def _behind(context: Context, channel: Derived) -> Change[set[str]]:
     """The streams that a recovered filter with state, here or below, has yet to get again."""
+    own = context.graph.parts(channel)
     calls: Calls = [
         (stage.node, ReportBehind(stage.id, began, False, repeats=True))
-        for step in (*channel.inner, channel, *context.graph.below(channel))
+        for step in dict.fromkeys((*own, *context.graph.below(*own)))
         if step.recovery.fenced and _has_state(step)
         for began in [reduce(later, step.subscribers.values(), Offsets())]
         for stage in step.stages.values()
@@ -317,8 +329,8 @@ def _has_state(channel: Derived) -> bool:
     return bool(channel.envelope.stateful or channel.envelope.lineage.carries)
 
 
-def _running(channel: Channel) -> set[int]:
-    steps = (channel, *channel.inner) if isinstance(channel, Derived) else ()
+def _running(context: Context, channel: Channel) -> set[int]:
+    steps = context.graph.parts(channel)
     return {stage.stream for step in steps for stage in step.stages.values()}
 
 

@@ -39,7 +39,7 @@ def track(context: Context, channel: Derived) -> None:
 def supplier_opened(context: Context, root: Root, outlet: Outlet, again: bool) -> None:
     """Record a supplier for the stopped filters below its channel."""
     for each in context.graph.below(root):
-        if again and not outlet.spooled and context.records.of(SPAN, each.whole.name):
+        if again and not outlet.spooled and context.records.of(SPAN, context.graph.lead(each).name):
             for seq in ledger_of(context, each).expect_stream(outlet.stream):
                 span = outlet.supplier or "", seq, seq
                 gaps.report(context, each, Cause.FILTER_REPAIRED, *span, repeated=True)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from msgspec import structs
@@ -11,13 +12,16 @@ from activebroker.core.errors import ActiveBrokerError, UnknownConnector, sugges
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.source_holds import awaits_sink
-from activebroker.directory.handlers.sources import Source, Sources
+from activebroker.directory.handlers.sources import Run, Source, Sources
+from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.roles import Sink
 from activebroker.directory.recovery.stopped_filters import stopped_below
-from activebroker.protocol.sources import ReportConnector
+from activebroker.protocol.sources import ReportConnector, reader_id
 from activebroker.protocol.specs import UNPLACED
-from activebroker.protocol.status import Activity, ConnectorStatus, NodeStatus, Status
+from activebroker.protocol.status import Activity, ConnectorStatus, NodeStatus, Status, combined
 from activebroker.protocol.totals import NodeTotals
+
+Reported = Callable[[str, str], Activity | None]  # by a node, for the connector with an id
 
 UNTIL_REPAIR = "The source commits nothing until you upgrade that filter, or close its channel."
 
@@ -28,19 +32,27 @@ class Connectors:
         self._sources = sources
 
     def describe(self, name: str, done: Done) -> None:
-        connector = self._sources.all.get(name) or self._context.graph.channels.get(name)
+        graph = self._context.graph
+        connector = self._sources.all.get(name) or graph.channels.get(graph.reporter(name))
         if not isinstance(connector, Source | Sink):
-            known = (each.name for each in self._open())
+            known = (self._whole(each, lambda *_: None).name for each in self._open())
             text = f"There is no source or sink {name!r}.{suggestion(name, known)}"
             done(None, UnknownConnector(text, name=name))
             return
         assert isinstance(connector, Source | Sink)
 
-        def answered(activity: Activity | None, error: ActiveBrokerError | None) -> None:
-            done(self._status(connector, activity), None)
+        asked: dict[tuple[str, str], Activity | None] = {}
+        self._whole(connector, lambda *part: asked.setdefault(part, None))
+        waiting = set(asked)
 
-        asked = self._status(connector, None)
-        self._context.call(asked.at, ReportConnector(asked.id), REPORT_TIMEOUT, answered)
+        def answered(part: tuple[str, str], activity: Activity | None, _: object) -> None:
+            asked[part] = activity
+            waiting.discard(part)
+            if not waiting:
+                done(self._whole(connector, lambda *part: asked.get(part)), None)
+
+        for at, id in list(asked):
+            self._context.call(at, ReportConnector(id), REPORT_TIMEOUT, partial(answered, (at, id)))
 
     def reporting(self, done: Done) -> Done:
         """Add the connectors to a status report."""
@@ -54,34 +66,44 @@ class Connectors:
 
     def rows(self, nodes: Mapping[str, NodeStatus | NodeTotals]) -> list[ConnectorStatus]:
         """The open connectors, with what these nodes have reported."""
-        found = []
-        for each in self._open():
-            plain = self._status(each, None)
-            node = nodes.get(plain.at)
-            found.append(
-                self._status(each, None if node is None else node.connectors.get(plain.id))
-            )
-        return found
+
+        def reported(at: str, id: str) -> Activity | None:
+            return nodes[at].connectors.get(id) if at in nodes else None
+
+        return [self._whole(each, reported) for each in self._open()]
 
     def _open(self) -> list[Source | Sink]:
-        return [*self._sources.all.values(), *self._context.graph.sinks]
+        """A divided sink is there as its first shard."""
+        sinks = (e for e in self._context.graph.sinks if e.shard is None or not e.shard.number)
+        return [*self._sources.all.values(), *sinks]
 
-    def _status(self, connector: Source | Sink, activity: Activity | None) -> ConnectorStatus:
+    def _whole(self, connector: Source | Sink, reported: Reported) -> ConnectorStatus:
         if isinstance(connector, Source):
             spec, kind, channel = connector.stored.spec, "source", connector.channel.name
-            at = connector.stored.at if connector.run is None else connector.run.member.name
-            activity = _of_source(self._context, connector, activity)
-            if connector.run is not None and not activity.error:
+            name, runs, is_divided = spec.name, connector.runs, bool(connector.stored.readers)
+            places = [run.member.name for run in runs] or [connector.stored.at]
+            ids = [reader_id(spec.id, run.number) for run in runs] or [spec.id]
+            own = zip(runs or [None], map(reported, places, ids), strict=True)
+            activity = combined([_of_source(self._context, connector, *each) for each in own])
+            if runs and not activity.error:
                 for each in stopped_below(self._context.graph, connector.channel)[:1]:
                     why = f"The filter of channel {each.whole.name!r} was stopped. {UNTIL_REPAIR}"
                     activity = structs.replace(activity, state="retrying", error=why)
         else:
             spec, kind, channel = connector.spec, "sink", connector.parent_name
-            at = next((each.node for each in connector.stages.values()), "") or connector.node
-            activity = self._of_sink(connector, at, activity)
+            name = spec.name if connector.shard is None else connector.shard.whole
+            if isinstance(above := connector.parent, Derived) and above.shard is not None:
+                channel = above.shard.whole
+            sinks = [e for e in self._context.graph.parts(connector) if isinstance(e, Sink)]
+            places = [
+                next((e.node for e in each.stages.values()), "") or each.node for each in sinks
+            ]
+            shards, is_divided = zip(sinks, places, strict=True), connector.shard is not None
+            activity = combined([self._of_sink(e, at, reported(at, e.spec.id)) for e, at in shards])
         facts = structs.asdict(activity) | {"guarantee": activity.guarantee or spec.guarantee}
+        facts |= {"at": places[0], "places": tuple(places) if is_divided else ()}
         return ConnectorStatus(
-            name=spec.name, kind=kind, channel=channel, url=spec.url, at=at, id=spec.id, **facts
+            name=name, kind=kind, channel=channel, url=spec.url, id=spec.id, **facts
         )
 
     def _of_sink(self, sink: Sink, at: str, activity: Activity | None) -> Activity:
@@ -96,8 +118,12 @@ class Connectors:
         return known
 
 
-def _of_source(context: Context, source: Source, activity: Activity | None) -> Activity:
-    stored, run, known = source.stored, source.run, activity or Activity()
+def _of_source(
+    context: Context, source: Source, run: Run | None, activity: Activity | None
+) -> Activity:
+    stored, known = source.stored, activity or Activity()
+    if run is not None and run.outcome is not None:
+        return run.outcome
     if run is not None:
         is_current = known.run == run.id and known.state != "closed"
         if is_current and run.stopping and not (stored.paused or source.removed):

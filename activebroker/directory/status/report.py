@@ -13,7 +13,7 @@ from activebroker.core.names import member_of
 from activebroker.directory.engine.changes import Attempt, Change, in_groups
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.gaps import visible_to
-from activebroker.directory.engine.pipeline_steps import owners
+from activebroker.directory.engine.pipeline_steps import owners, serial_steps
 from activebroker.directory.engine.polls import poll
 from activebroker.directory.handlers.package_versions import other_versions
 from activebroker.directory.logs.histories import answers_to
@@ -61,7 +61,7 @@ def channel_rows(
     """The status of all channels. After each group the directory waits for a message of another
     node, so that its own node gets to its other work."""
     graph, rows = context.graph, list[ChannelStatus]()
-    pipelines = owners(context)
+    pipelines, serial = owners(context), serial_steps(context)
     hosts = context.me, *context.living_registrars
     other = next((each for each in (caller, *context.members) if each not in hosts), caller)
     for group in in_groups(graph.channels.values()):
@@ -73,9 +73,11 @@ def channel_rows(
                 row = structs.replace(
                     row, waits=waits.get(name, row.waits), pushed_keys=keys.get(name, "")
                 )
-            rows.append(
-                structs.replace(row, pipeline=pipelines[name]) if name in pipelines else row
-            )
+            if name in pipelines:
+                row = structs.replace(row, pipeline=pipelines[name], serial=serial.get(name, ""))
+            if isinstance(channel, Derived) and channel.shard is not None:
+                row = structs.replace(row, shard_of=channel.shard.whole)
+            rows.append(row)
     return rows
 
 

@@ -12,14 +12,14 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Protocol
 
 from activebroker.balancing import scaling
-from activebroker.balancing.pool_load import lag_of, sample_of
+from activebroker.balancing.pool_load import lag_of, sample_of, shared_sample
 from activebroker.core.errors import ActiveBrokerError, Cause
 from activebroker.core.names import actor_of, pool_of
 from activebroker.core.timeouts import ACTOR_START_TIMEOUT, CHANGE_TIMEOUT, QUERY_TIMEOUT
 from activebroker.directory.placement.rescaling import reassigned
 from activebroker.filters.partitioned.part import KEY_GROUP
-from activebroker.protocol.pools import PoolLoad, StepLoad, SyncPools
-from activebroker.protocol.requests import ClaimName, Dismiss, Move
+from activebroker.protocol.pools import PoolLoad, SyncPools
+from activebroker.protocol.requests import ClaimName, Dismiss, Move, Spread
 from activebroker.protocol.status import PoolReport, ScalingDecision
 from activebroker.runtime import Runtime
 
@@ -28,6 +28,7 @@ PERIOD, QUICKLY = 0.5, 0.1  # seconds between two looks; the second while a prog
 STRAGGLERS = 3.0  # seconds for which new actors wait for further ones, before key groups move
 FIRST_REST, LONGEST_REST = 5.0, 300.0  # seconds after an actor has not started, or a move failed
 MOST_DECISIONS = 20
+MOST_MOVES = 100  # that the timeout of a request for a shared pool allows for
 
 
 class Cluster(Protocol):
@@ -82,7 +83,7 @@ class _Pool:
         self._error = self._lack = self._waits = self._holds = ""
         self._lag: float | None = None
         self._history = scaling.History()
-        self._earlier: tuple[float, list[StepLoad]] = 0.0, []
+        self._earlier = 0.0, PoolLoad(load.spec, load.status)
         self._moving: Future[None] | None = None
         self._rest, self._patience = FIRST_REST, CHANGE_TIMEOUT
         self._starts_at = self._moves_at = -math.inf
@@ -96,17 +97,21 @@ class _Pool:
     def look(self, load: PoolLoad, actors: Mapping[str, str], mover: ThreadPoolExecutor) -> None:
         self._wanted = min(max(self._wanted, load.spec.least), load.spec.most)
         starting = self._start_missing(load, self._starting(load, actors))
-        self._lag = lag_of(load.steps, time.time())
+        if load.shared is None:
+            self._lag = lag_of(load.steps, time.time())
         if self._is_moving():
             return
         # The actor with the merger stays, and so do those with key groups.
-        used = dict.fromkeys([*(step.node for step in reversed(load.steps)), *load.status.actors])
+        busy = load.shared.assigned if load.shared else (e.node for e in reversed(load.steps))
+        used = dict.fromkeys([*busy, *load.status.actors])
         ranked = [name for name in used if name in load.status.actors]
         chosen, surplus = ranked[: self._wanted], ranked[self._wanted :]
         for name in surplus:
             if name not in load.occupied:
                 self._node.tell(Dismiss(name))
-        is_whole = bool(load.steps) and len(ranked) == len(used)  # or else being recovered
+        is_whole = bool(load.steps or (load.shared and ranked)) and len(ranked) == len(
+            used
+        )  # or else being recovered
         if is_whole and not self._spread(load, chosen, bool(starting), mover):
             self._scale(load)
 
@@ -175,7 +180,10 @@ class _Pool:
         """Give the actors equal shares of the key groups. Returns whether they lack these."""
         groups = (step.node for step in load.steps if step.role == KEY_GROUP)
         owners = {str(number): node for number, node in enumerate(groups)}
-        if not reassigned(owners, actors) and all(step.node in actors for step in load.steps):
+        is_spread = not reassigned(owners, actors) and all(e.node in actors for e in load.steps)
+        if load.shared is not None:
+            is_spread = load.shared.is_spread and list(load.shared.assigned) == actors
+        if is_spread:
             self._unused_since = None
             return False
         now = time.monotonic()
@@ -183,18 +191,26 @@ class _Pool:
         if now >= max(self._moves_at, self._unused_since + STRAGGLERS * expects_more):
             first, *others = actors
             move = Move(load.status.channel, first, self._node.name, self._patience, tuple(others))
-            patience = 3 * self._patience * len(load.steps)
-            self._moving = mover.submit(self._node.request, move, patience)
+            spread = Spread(load.spec.name, tuple(actors), self._patience)
+            patience = 3 * self._patience * (len(load.steps) or MOST_MOVES)
+            self._moving = mover.submit(
+                self._node.request, spread if load.shared else move, patience
+            )
             self._unused_since = None
         return True
 
     def _scale(self, load: PoolLoad) -> None:
         spec, now, (then, earlier) = load.spec, time.monotonic(), self._earlier
-        self._earlier = now, load.steps
-        if (sample := sample_of(load.steps, earlier, now - then, now, time.time())) is None:
+        self._earlier, times, most = (now, load), (now - then, now, time.time()), spec.most
+        if load.shared is None or earlier.shared is None:
+            sample = sample_of(load.steps, earlier.steps, *times)
+        else:
+            sample = shared_sample(load.shared, earlier.shared, *times)
+            self._lag, most = sample and sample.lag, max(spec.least, min(most, load.shared.shares))
+        if sample is None:
             return
         present = len(sample.loads)
-        bounds = scaling.Bounds(spec.least, spec.most, spec.idle)
+        bounds = scaling.Bounds(spec.least, most, spec.idle)
         self._history, decision = scaling.decide(self._history, sample, bounds)
         if sample.lag >= scaling.LAG:
             self._lagged_at = now

@@ -32,11 +32,13 @@ class Adoption:
         self._membership, self._steps, self._look_up = membership, steps, look_up
         self._status, self._running = membership.status(), info.running
         self._earlier = {each.name for each in info.last.steps} if info.last else set()
+        self._divided = {e.step.shard.whole for e in info.running.values() if e.step.shard}
         self._rivals: set[str] = set()  # kept filters that differ from a step in code or name
 
     def rename_steps(self) -> None:
         """Give steps the names under which they run. Raises ApplyFailed."""
-        for each in (each for each in self._steps if each.step.name not in self._running):
+        known = {*self._running, *self._divided}
+        for each in (each for each in self._steps if each.step.name not in known):
             step = each.step
             if name := self._connector(step) if step.connector else self._filter(step):
                 rename(self._steps, {step.name: name})

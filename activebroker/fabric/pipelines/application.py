@@ -21,17 +21,20 @@ from activebroker.core.errors import (
     DataUnavailable,
     InvalidArgument,
     InvalidOption,
+    UnknownChannel,
     Unreachable,
     check_text,
     suggestion,
 )
 from activebroker.core.timeouts import CHANGE_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.fabric import connectors
+from activebroker.fabric.actor_place import with_actors
 from activebroker.fabric.backfill import Home
 from activebroker.fabric.filter_handle import move_filter
 from activebroker.fabric.pipelines.adoption import Adoption
 from activebroker.fabric.pipelines.changes import Changes, StepChange
 from activebroker.fabric.pipelines.comparison import Comparison
+from activebroker.fabric.pipelines.division import Division, as_written, continuing
 from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.places import check_places, is_away
 from activebroker.fabric.pipelines.recording import Recorded, RecordingFabric, Target
@@ -40,6 +43,7 @@ from activebroker.fabric.requests.migration import migrate_ahead
 from activebroker.fabric.session.membership import Membership
 from activebroker.io.url import FILE
 from activebroker.protocol.pipelines import BACK_TO, PipelineInfo, Revision, Step
+from activebroker.protocol.pools import AwaitPool
 from activebroker.protocol.requests import ApplyPipeline, ReadPipeline, StartReplay
 
 PHASES = 4  # of an apply, each of which may take its timeout
@@ -54,10 +58,13 @@ def apply(
     timeout: float | None,
     shadow: float | None = None,
     backfill: object = None,
+    at: object = None,
+    groups: int | None = None,
 ) -> Changes:
     if shadow is not None and not (isinstance(shadow, int | float) and 0 < shadow < math.inf):
         raise InvalidOption(f"shadow is in seconds, above 0, not {shadow!r}.")
     recorder = record(fabric, pipeline, name)
+    recorder._set_place(at, groups)
     if (backfill := backfill or recorder.recording.backfill) is None or dry_run or shadow:
         changes = carry_out(fabric, recorder, dry_run, prune, timeout, shadow)
         if not (dry_run or shadow):  # the process of an earlier backfill may have died
@@ -96,9 +103,13 @@ def _with_backfill(
 
 
 def _start_replays(membership: Membership, steps: Sequence[Recorded]) -> None:
-    if any(each.step.since for each in steps):
-        for step in (each.step for each in steps if each.step.kind in ("sink", "log", "table")):
-            membership.request(StartReplay(step.parents[0]))
+    replaying: set[str] = set()
+    for step in (each.step for each in steps):
+        if step.since or replaying & {*step.parents}:
+            replaying.add(step.name)
+            if step.kind in ("sink", "log", "table"):
+                with suppress(UnknownChannel):  # shards, which are not held back
+                    membership.request(StartReplay(step.parents[0]))
 
 
 def record(
@@ -127,12 +138,20 @@ def carry_out(
     key, is_alone = membership.signing_key, recorder.is_alone
     table_steps = [step for table in tables.values() for step in table._steps(key, is_alone)]
     info = _match(membership, name, steps, table_steps, patience := _patience(timeout))
-    comparison = Comparison(membership, name, steps, info, patience, prune)
+    before = info.last and info.last.place
+    place = continuing(recorder.recording.place, before) or before
+    steps = Division(steps, place, info, key).steps
+    if unread := [each.step.name for each in steps if each.step.shard or each.step.gathers]:
+        info = _read(membership, name, patience, [*info.running, *unread])
+    comparison = Comparison(membership, name, steps, info, patience, prune, place)
     changes, request = comparison.result(list(tables), table_steps)
     changes = _with_places(membership, changes, request, info)
     if shadow is not None:
         from activebroker.fabric.pipelines.shadow import shadow as try_out
 
+        if changes and any(each.step.shard and each.packed for each in steps):
+            text = f"Pipeline {name!r} has filters in shards, which shadow= cannot copy: try it on "
+            raise ApplyFailed(f"{text}a fabric where it runs undivided.", cause=Cause.REFUSED)
         found = try_out(fabric, recorder.recording, info, changes, request, shadow)
         return replace(changes, shadow=found)
     if dry_run:
@@ -148,6 +167,10 @@ def carry_out(
     with _inputs(fabric, recorder, info):
         request = _migrated_ahead(membership, request, timeout)
         _submit(membership, request, [*steps, *map(Recorded, table_steps)], changes, info)
+    with _in_force(changes, "a step is not on Spark"):
+        for each in steps:
+            if each.wanted is not None and each.on_spark:
+                move_filter(membership, each.step.name, each.wanted.at, patience)
     with _in_force(changes, "a table lacks its new rows"):
         return _with_rows(changes, [name for name, table in tables.items() if table._settle()])
 
@@ -179,9 +202,10 @@ def _match(
     """Name the steps, and return what the fabric has of them."""
     read, tables = partial(_read, membership, name, timeout), [each.name for each in table_steps]
     info = read([*tables, *(each.step.name for each in steps if each.step.named)])
-    before = info.last.steps if info.last else ()
+    before = as_written(info.last.steps if info.last else ())
     name_steps(name, steps, before, [each.name for each in before])
-    new = (each.step for each in steps if each.step.name not in info.running)
+    known = {each.name for each in as_written(e.step for e in info.running.values())}
+    new = (each.step for each in steps if each.step.name not in {*known, *info.running})
     if any(step.connector or not step.named for step in new):
         Adoption(membership, steps, info, lambda names: read(names).running).rename_steps()
         info = read([*tables, *(each.step.name for each in steps)])
@@ -210,10 +234,10 @@ def rollback(
     if (earlier := info.asked) is None:
         wanted = "no earlier revision that has worked" if to is None else f"no revision {to!r}"
         raise InvalidArgument(f"Pipeline {name!r} has {wanted}; it has {numbers}.")
-    steps = _as_written(earlier)
+    steps = _without_stand_ins(earlier)
     for each in steps if earlier.has_worked else ():
         each.step = _appending(each.step, info)
-    comparison = Comparison(membership, name, steps, info, patience, prune)
+    comparison = Comparison(membership, name, steps, info, patience, prune, earlier.place)
     fed = {e.parents for e in earlier.table_steps if e.kind == "table" and e.name in info.running}
     table_steps = [each for each in earlier.table_steps if each.parents in fed]
     changes, request = comparison.result(
@@ -306,7 +330,7 @@ def _with_places(
     return replace(changes, steps=tuple(map(noted, changes.steps)))
 
 
-def _as_written(revision: Revision) -> list[Recorded]:
+def _without_stand_ins(revision: Revision) -> list[Recorded]:
     """The steps of a revision, without those that stand in for removed ones."""
     skipped = {each.name: each.parents[0] for each in revision.steps if each.stands_in}
     return [
@@ -385,7 +409,10 @@ def _submit(
             connectors.provide(membership, each.step.connector, each.connector)
     if request is not None:
         try:
-            membership.request(request, PHASES * request.patience + REQUEST_TIMEOUT)
+            with_actors(
+                partial(membership.request, request, PHASES * request.patience + REQUEST_TIMEOUT),
+                lambda pool: membership.request(AwaitPool(pool)),
+            )
         except ActiveBrokerError as error:
             if error.cause == Cause.NO_MAJORITY and isinstance(error, DataUnavailable):
                 with _in_force(changes, "is not stored"):

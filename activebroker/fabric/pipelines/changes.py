@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from activebroker.core.errors import shortened
@@ -105,13 +105,15 @@ class Changes:
     """The result of `Fabric.apply`: true if something changes, and printable as a diff.
 
     `revision` is the pipeline's number after the call, or would be without `dry_run`. Iterating
-    gives the `steps`. `shadow` is the result of a trial.
+    gives the `steps`. `shadow` is the result of a trial. `serial` has the steps that were given
+    several places and whose events all pass one, each with the reason.
     """
 
     pipeline: str
     revision: int
     steps: tuple[StepChange, ...] = ()
     shadow: Shadow | None = None
+    serial: dict[str, str] = field(default_factory=dict, hash=False)
 
     def __bool__(self) -> bool:
         return bool(self.steps)
@@ -127,7 +129,9 @@ class Changes:
 
     def __str__(self) -> str:
         head = f"Pipeline {visible(self.pipeline)}, revision {self.revision}: {self.summary}."
-        return "\n".join([head, *map(str, self.steps), *map(str, filter(None, [self.shadow]))])
+        serial = (visible(f"  {name} is serial: {why}.") for name, why in self.serial.items())
+        shadow = map(str, filter(None, [self.shadow]))
+        return "\n".join([head, *map(str, self.steps), *serial, *shadow])
 
 
 def _text(lines: Iterable[str]) -> str:

@@ -36,6 +36,7 @@ from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.io.url import FILE
 from activebroker.protocol.pipelines import ANYWHERE, PipelineInfo, Revision, Step
 from activebroker.protocol.requests import ApplyPipeline, Reconfigure
+from activebroker.protocol.sources import Readers
 from predicate_extract import Predicate
 
 
@@ -54,7 +55,10 @@ class Comparison:
         info: PipelineInfo,
         patience: float,
         prune: bool,
+        place: Readers | None = None,
     ) -> None:
+        self._place = place
+        self._successors: dict[tuple[bytes, bytes], Successor] = {}  # shards share theirs
         self._membership, self._key, self._patience = membership, membership.signing_key, patience
         self._last = info.last or Revision(pipeline, 0, finished=True)
         self._running, self._prune = info.running, prune
@@ -90,11 +94,13 @@ class Comparison:
         unread = (each for each in last.tables if each not in tables)
         changes += [StepChange("removed", "table", e, "kept for a rollback") for e in unread]
         is_recorded = {step.name for step in self._steps} == self._before.keys()
-        if not changes and last.finished and is_recorded:
-            return Changes(last.pipeline, last.number), None
-        found = Changes(last.pipeline, last.number + 1, tuple(changes))
+        serial = {each.name: each.serial for each in self._steps if each.serial}
+        if not changes and last.finished and is_recorded and last.place == self._place:
+            return Changes(last.pipeline, last.number, serial=serial), None
+        found = Changes(last.pipeline, last.number + 1, tuple(changes), serial=serial)
         steps, summary = tuple(self._steps), note + found.summary
         revision = Revision(last.pipeline, found.revision, steps, tuple(tables), summary)
+        revision = replace(revision, place=self._place)
         return found, ApplyPipeline(
             replace(revision, token=secrets.token_hex(8), table_steps=tuple(table_steps)),
             self._membership.node,
@@ -109,7 +115,8 @@ class Comparison:
     def _compare(self, recorded: Recorded) -> None:
         step, found = recorded.step, self._running.get(recorded.step.name)
         if found is None:
-            self._note("added", step, _describe(step), after=step.partial or step.envelope)
+            shown = replace(step, parents=tuple(map(self._shown, step.parents)))
+            self._note("added", step, _describe(shown), after=step.partial or step.envelope)
         elif found.obstacle:
             raise NameTaken(
                 f"{step.name!r} exists already, and {found.obstacle}: choose another name."
@@ -131,7 +138,8 @@ class Comparison:
         held = _held_by(old) or "the earlier contents of its file" * (mode == "overwrite")
         held = " and ".join(filter(None, [held, "its waiting events"]))
         self._replaced.append(step.name)
-        self._note("replaced", step, f"begins anew, since {why}", drops=held)
+        shown = replace(step, gathers=step.gathers and old.gathers)
+        self._note("replaced", shown, f"begins anew, since {why}", drops=held)
         if mode == "create" and self._prune:
             raise ApplyFailed(
                 f"Pipeline {self._last.pipeline!r} stays as it was, since sink {step.name!r} "
@@ -166,7 +174,7 @@ class Comparison:
         )
         details += ["new options"] * _has_other_options(old, step)
         if step.parents != old.parents:
-            details.append(f"now below {recorded.step.parents[0]}")
+            details.append(f"now below {self._shown(recorded.step.parents[0])}")
         if details:
             after = upgrades[0].envelope if upgrades else None
             self._note("changed", step, ", ".join(details), old.partial or old.envelope, after)
@@ -176,6 +184,11 @@ class Comparison:
             self._moved.append(step.name)
             self._note("moved", step, f"from {_places(old)} to {_places(step)}")
         return step
+
+    def _shown(self, name: str) -> str:
+        """Users know a shard by the name of the whole step."""
+        shard = self._wanted[name].step.shard if name in self._wanted else None
+        return name if shard is None else shard.whole
 
     def _inputs_of(self, recorded: Recorded) -> tuple[EventType, ...]:
         return tuple(map(self._types.get, recorded.step.parents, recorded.inputs))
@@ -228,9 +241,12 @@ class Comparison:
             str(Predicate.from_json(each.predicate)) if each and step.kind == "filter" else None
             for each in (before, after)
         )
+        name = step.name if step.shard is None else step.shard.whole
+        if step.gathers or any((e.action, e.name) == (action, name) for e in self._changes):
+            return
         needs_prune = bool(drops) and not self._prune
         self._changes.append(
-            StepChange(action, step.kind, step.name, detail, (old, new), drops, needs_prune)
+            StepChange(action, step.kind, name, detail, (old, new), drops, needs_prune)
         )
 
     # --- code ---------------------------------------------------------------------------------
@@ -279,10 +295,17 @@ class Comparison:
             filter, inputs = payload.spec, tuple(payload.parents.values()) or (payload.input,)
             inputs *= len(step.parents) if new.unites else 1
         parents = list(zip(step.parents, (input,) if input else inputs, strict=True))
+        if step.shard and (known := self._successors.get((running.signature, new.signature))):
+            return known
         try:
-            return pack_successor(running, filter, None, parents, key=self._key, fields=new.fields)
+            made = pack_successor(running, filter, None, parents, key=self._key, fields=new.fields)
         except (InvalidFilter, ChannelTypeConflict) as error:  # it could be a first version
             raise _Unfit(str(error).partition(". ")[0].removesuffix(".")) from error
+        return (
+            self._successors.setdefault((running.signature, new.signature), made)
+            if step.shard
+            else made
+        )
 
     # --- parents ------------------------------------------------------------------------------
 
@@ -340,12 +363,16 @@ class Comparison:
 
     def _stand_in(self, removed: Step, anchor: str) -> Recorded:
         """The steps below know events by the removed step's count, so something has to count on."""
-        name = fitted(f"{removed.name.partition('.removed-')[0]}.removed-{self._last.number + 1}")
+        stem = (removed.shard.whole if removed.shard else removed.name).partition(".removed-")[0]
+        name = fitted(f"{stem}.removed-{self._last.number + 1}")
+        shard = removed.shard and replace(removed.shard, whole=name)
         above = (
             self._wanted[anchor].step.type if anchor in self._wanted else self._top_input(removed)
         )
         type = self._membership.resolve(above)
         step = Step(name, "filter", (anchor,), describe(type), named=False, stands_in=True)
+        if shard is not None:
+            step = replace(step, name=shard.name, shard=shard, at=removed.at, pool=removed.pool)
         self._keep_stand_in(step := replace(step, envelope=_forwarding(type, self._key)))
         return Recorded(step)
 
@@ -428,11 +455,18 @@ def _in_order_of(old: Step, step: Step) -> Step:
 
 
 def _places(step: Step) -> str:
-    return ", ".join(sorted(step.partitioning.brokers)) if step.partitioning else step.at
+    if (pool := step.pool) is not None:
+        actors = " to ".join(map(str, sorted({pool.least, pool.most})))
+        return f"{actors} actor{'s' * (pool.most > 1)} of {pool.name}"
+    spread = step.partitioning or step.readers
+    return ", ".join(sorted(spread.brokers)) if spread else step.at
 
 
 def _describe(step: Step) -> str:
     what = step.connector.url if step.connector else step.log.path if step.log else ""
     what = what or (step.envelope.name if step.envelope else "")
     at = "" if step.at == ANYWHERE else f", at {_places(step)}"
+    if (shard := step.shard) is not None:
+        keys = (", ".join(each.key) or "supplier" for each in shard.exchanges)
+        at = f", in {shard.count} shards " + next((f"by {e}" for e in keys), "like its parent")
     return f"{what} {'into' if step.kind == 'source' else 'below'} {', '.join(step.parents)}{at}"

@@ -13,16 +13,24 @@ from typing import Any, NoReturn, Protocol, cast
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import DataUnavailable, InvalidArgument, NameTaken, check_text
+from activebroker.core.errors import (
+    DataUnavailable,
+    InvalidArgument,
+    InvalidOption,
+    NameTaken,
+    check_text,
+)
 from activebroker.core.names import fitted, is_feed
 from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER
 from activebroker.events import JSON, EventType, Json, describe, type_of
 from activebroker.fabric import connectors
+from activebroker.fabric.actor_place import pool_for
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.letter_sinks import feed_name, lacks_fields, source_spec
 from activebroker.fabric.loaded_table import SourcedTable, load_table
 from activebroker.fabric.pipelines.tables import makes_same_rows
 from activebroker.fabric.requests.derivation import Packed, Wanted, pack_steps
+from activebroker.fabric.requests.division import check_protocol, in_groups, is_several, places_of
 from activebroker.fabric.requests.since import Since, starts
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.stream_join import derive_from, for_parents
@@ -33,10 +41,12 @@ from activebroker.filters.tables.reference import TableSpec
 from activebroker.filters.tables.table import references_in
 from activebroker.io.connector import Connector
 from activebroker.io.url import identity
-from activebroker.protocol.pipelines import ANYWHERE, Revision, Step
+from activebroker.protocol.pipelines import ANYWHERE, POOL, Revision, Step
 from activebroker.protocol.requests import Derive, ReadPipeline
+from activebroker.protocol.sources import Readers
 from activebroker.protocol.specs import BY_SUPPLIER, DIRECT, Ordering
 from activebroker.runtime.connectors import factory
+from activebroker.spark import SparkPlace
 
 UNNAMED = "unnamed step "  # and a number, until the step is matched with the last revision
 _OF_CHANNELS = {"derive", "derive_each", "map", "flat_map", "map_batches", "table", "log"}
@@ -76,6 +86,12 @@ class Recorded:
     connector: Connector | None = None
     wanted: Wanted | None = None
     pack: Callable[..., Packed] | None = None  # its filter, for other parents
+    places: Readers | None = None  # among which a source or a sink has asked to be divided
+
+    @property
+    def on_spark(self) -> bool:
+        """Whether it moves to Spark once the revision is in force."""
+        return self.wanted is not None and isinstance(self.wanted.at, SparkPlace)
 
     def rename_parents(self, parents: tuple[str, ...]) -> None:
         """A join is packed again, since its code has the names of its parents."""
@@ -102,6 +118,7 @@ class Recording:
     roots: dict[str, dict[str, Any]] = field(default_factory=dict)  # the arguments to open each
     tables: dict[str, SourcedTable] = field(default_factory=dict)
     backfill: object = None  # that a step has asked for
+    place: Readers | None = None  # for the steps without one; None: that of the last revision
 
     def leave_out_feeds(self) -> list[str]:
         """Remove the sinks of dead letters, with their sources. Returns the names of the sinks."""
@@ -191,6 +208,16 @@ class RecordingFabric:
         """See `Fabric.table`."""
         self.take_tables(table := load_table(source, key, **options))
         return table
+
+    def _set_place(self, at: object, groups: int | None) -> None:
+        """Note the arguments of `apply`. Raises InvalidOption and ProtocolError."""
+        if at is not None:
+            places = places_of(
+                [at] if isinstance(at, str) else at, self.recording.pipeline, self.protocol
+            )
+            self.recording.place = in_groups(places, groups)
+        elif groups is not None:
+            raise InvalidOption("groups is for a pipeline at several places: give at= too.")
 
     def take_tables(self, filter: object) -> None:
         """Note the tables of files and URLs that a filter reads, before it is packed."""
@@ -302,11 +329,10 @@ class RecordedChannel(Channel):
 
     def _deploy(self, packed: Packed, wanted: Wanted) -> Channel:
         recorder = self._recorder
-        if not isinstance(wanted.at, str):
-            raise InvalidArgument(
-                f"A pipeline cannot start a {type(wanted.at).__name__}. Leave out at=, apply, and "
-                "move the step there: later revisions leave it where it is."
-            )
+        at, pool = wanted.at, pool_for(wanted.at, packed.envelope.name)
+        if pool is not None:
+            check_protocol(packed.envelope.name, recorder.protocol)
+        at = at if isinstance(at, str) else ANYWHERE if pool is None else POOL
         name = wanted.name or f"{UNNAMED}{len(recorder.recording.steps)}"
         parents = tuple(dict(packed.branches)) or (self.name,)
         step = Step(
@@ -314,13 +340,14 @@ class RecordedChannel(Channel):
             "filter",
             parents,
             packed.envelope.output,
-            wanted.at,
+            at,
             not name.startswith(UNNAMED),
             packed.envelope,
             packed.branches,
             packed.partial and packed.partial.envelope,
             wanted.partitioning,
             starts(wanted.since),
+            pool=pool,
         )
         recorder.recording.backfill = wanted.backfill or recorder.recording.backfill
         warn_of_unsaved_state(packed.filter, packed.envelope)
@@ -358,13 +385,15 @@ class RecordedChannel(Channel):
         stem: str,
         given: Any,
         /,
-        at: str | None = None,
+        at: Any = None,
         name: str | None = None,
         **options: Any,
     ) -> Recorded:
         """Without a name, it is known by its URL, wherever it runs and whatever is above it."""
         recorder = self._recorder
         at = None if recorder.placeless else at
+        places = places_of(at, name or kind, recorder.protocol) if is_several(at) else None
+        at = None if places else at
         place = at or (None if recorder.is_alone else ANYWHERE)
         connector, url = connectors.connector_of(given, options, place, kind)
         if not name:
@@ -377,7 +406,7 @@ class RecordedChannel(Channel):
         type = self.type if kind == "source" else None
         spec = factory.describe(name, connector, url, place is None, type)
         step = Step(spec.name, kind, (self.name,), describe(self.type), at or ANYWHERE)
-        return Recorded(replace(step, connector=spec), connector=connector)
+        return Recorded(replace(step, connector=spec), None, (self.type,), connector, places=places)
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,10 @@ def why_unfit(running: Running, new: Step, key: bytes) -> str:
     old = running.step
     if old.kind != new.kind:
         return f"it was a {old.kind}"
+    if old.gathers != new.gathers:
+        return f"it is {'divided into shards' if new.gathers else 'no longer divided'}"
+    if _keys(old) != _keys(new):
+        return "its events are divided by another key"
     if old.connector and new.connector:
         return OTHER_URL * (old.connector.url != new.connector.url)
     if old.log and new.log:
@@ -43,6 +47,10 @@ def why_unfit(running: Running, new: Step, key: bytes) -> str:
     if old.type.name != new.type.name or (not is_alike and differences(new.type, old.type)):
         return f"its events are of another type, {new.type.name}"
     return ""
+
+
+def _keys(step: Step) -> object:
+    return step.shard and [each.key for each in step.shard.exchanges]
 
 
 def _other_parents(running: Running, new: Step) -> str:

@@ -17,7 +17,7 @@ from activebroker.filters.shared import News, Replicas, shared_objects
 from activebroker.filters.shipping.join_branches import pack_join
 from activebroker.filters.shipping.next_version import (
     branch_steps,
-    check_parents,
+    check_changeable,
     without_migration,
 )
 from activebroker.filters.shipping.projection import as_sent
@@ -48,7 +48,7 @@ def _attempt(
     membership: Membership, channel: str, values: Mapping[str, object], timeout: float | None
 ) -> Extraction | None:
     info, key = membership.describe_filter(channel), membership.signing_key
-    check_parents(channel, info.closed_parents)
+    check_changeable(channel, info.closed_parents, info.divided)
     if info.envelope.several:
         raise InvalidFilter(
             f"Channel {channel!r} has no parameter to reconfigure, since it runs the rules of "

@@ -21,7 +21,7 @@ from activebroker.filters.keyed import KeyedFilter, scale_of
 from activebroker.filters.shipping.lineage import WatermarkReset
 from activebroker.filters.shipping.next_version import (
     branch_steps,
-    check_parents,
+    check_changeable,
     pack_successor,
     spec_of,
 )
@@ -71,7 +71,7 @@ def reset_watermark(membership: Membership, name: str, to: object, timeout: floa
     if isinstance(to, bool) or not isinstance(to, datetime | int | float) or to != to:
         raise InvalidArgument(f"to is a datetime, or a number as in the time field; got {to!r}.")
     info, key = membership.describe_filter(name), membership.signing_key
-    check_parents(name, info.closed_parents)
+    check_changeable(name, info.closed_parents, info.divided)
     running = info.envelope
     features = {
         Feature.EACH: running.several,

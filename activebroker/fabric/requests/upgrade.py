@@ -24,7 +24,7 @@ from activebroker.filters.shipping.next_version import (
     Migrate,
     Successor,
     branch_steps,
-    check_parents,
+    check_changeable,
     has_code_of,
     pack_successor,
     version_of,
@@ -102,7 +102,7 @@ class Upgrades(Closeable):
     ) -> tuple[Successor | None, bool]:
         membership, several = self._membership, isinstance(filter, Mapping)
         info = (membership.outline_filter if several else membership.describe_filter)(self._name)
-        check_parents(self._name, info.closed_parents)
+        check_changeable(self._name, info.closed_parents, info.divided)
         if is_bare(filter):
             filter = self._completed(filter, info)
         new = self._successor(info, filter, migrate, input, fields)

@@ -66,9 +66,8 @@ def _of_field(batch: Batch, path: FieldPath | None) -> Hashes:
     if (parsed := path.json_field(batch)) is not None:
         if parsed.irregular is None and parsed.unreadable is None and parsed.missing is None:
             return _of_column(parsed.values)
-    elif (field := path.field) is not None and path.is_column and not path.is_wide:
-        if kind_of(field) != "json":
-            return _of_column(path.column(batch.columns))
+    elif path.field and path.is_column and not path.is_wide and kind_of(path.field) != "json":
+        return _of_column(path.column(batch.columns))
     return _of_values(path.values(batch))
 
 

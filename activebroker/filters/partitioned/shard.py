@@ -7,19 +7,31 @@ it select those, so there is no partitioner, and each shard aligns its own input
 from __future__ import annotations
 
 import zlib
+from collections.abc import Sequence
 from typing import Annotated
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.core.names import fitted
 from activebroker.core.streams import supplier_in
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
+from activebroker.filters.event_time.placeholders import is_placeholder
+from activebroker.filters.event_time.progress import Tracking, is_progress
 from activebroker.filters.partitioned.column_hash import hashes_of
 
 Key = tuple[str, ...]  # fields; without any, the supplier
+
+
+class Exchange(msgspec.Struct, frozen=True):
+    """How the events of one parent are divided among shards. It is stored."""
+
+    key: Key = ()
+    tracking: Tracking | None = None  # of an aligned filter, whose time all events advance
+    prefix: str = ""  # of the parent's streams, in a join
 
 
 class Shard(msgspec.Struct, frozen=True):
@@ -28,31 +40,56 @@ class Shard(msgspec.Struct, frozen=True):
     whole: str  # the name by which users know the step
     number: Annotated[int, msgspec.Meta(ge=0, lt=MAX_KEY_GROUPS)]
     count: Annotated[int, msgspec.Meta(ge=1, le=MAX_KEY_GROUPS)]
-    # By the prefix of a parent's streams. Empty if its parent is a shard, of which it takes all.
-    keys: tuple[tuple[str, Key], ...] = ()
+    exchanges: tuple[Exchange, ...] = ()  # none if its parent is a shard, of which it takes all
+    expects: Key = ()  # then, the fields by which a sink checks that all are its own
 
     @property
     def name(self) -> str:
         return fitted(f"{self.whole}/{self.number + 1}of{self.count}")
 
     def sibling(self, number: int) -> Shard:
-        return msgspec.structs.replace(self, number=number)
+        return replace(self, number=number)
 
-    def key_of(self, stream: str) -> Key:
-        return next((key for prefix, key in self.keys if stream.startswith(prefix)), ())
+    def of_parent(self, prefix: str) -> Shard:
+        """The same for the branch of a join, where streams have no prefix yet."""
+        own = (replace(each, prefix="") for each in self.exchanges if each.prefix == prefix)
+        return replace(self, exchanges=tuple(own))
 
     def owners(self, batch: Batch) -> Ints:
         """The number of the shard of each row."""
-        if key := self.key_of(batch.supplier):
+        keys = (each.key for each in self.exchanges if batch.supplier.startswith(each.prefix))
+        if key := next(keys, ()):
             return (hashes_of(batch, key) % np.uint64(self.count)).astype(np.int64)
         return np.full(len(batch), owner_of(supplier_in(batch.supplier), self.count))
 
+    def takes(self, stream: str) -> bool:
+        """Whether it may have events of a stream."""
+        if not self.exchanges or self.exchanges[0].key or is_placeholder(stream):
+            return True
+        return owner_of(supplier_in(stream), self.count) == self.number
+
+    def has_strays(self, batch: Batch) -> bool:
+        """Whether other shards may have events with the same values in the fields it `expects`."""
+        checking = replace(self, exchanges=(Exchange(self.expects),))
+        return bool(self.expects) and checking.rows(batch) is not None
+
     def rows(self, batch: Batch) -> Ints | None:
         """Its own rows; None if these are all."""
-        if not self.keys:
+        if not self.exchanges or is_progress(batch):
             return None
         rows = np.flatnonzero(self.owners(batch) == self.number)
         return None if len(rows) == len(batch) else rows
+
+    def among(self, items: Sequence[Batch | str]) -> list[Batch | str]:
+        """Batches with only its own rows, and the ends of streams. An outlet of an earlier release
+        sends all rows."""
+        found: list[Batch | str] = []
+        for item in items:
+            if isinstance(item, str) or (rows := self.rows(item)) is None:
+                found.append(item)
+            elif len(rows):
+                found.append(item.take(rows))
+        return found
 
 
 def owner_of(name: str, count: int) -> int:

@@ -36,6 +36,7 @@ class Findings(Struct, frozen=True, array_like=True, gc=False):
     defers: bool = False  # it may keep results until a timer fires, or its input ends
     copies: Copies | None = None  # see `Envelope.copies`
     disorder: tuple[Disorder, ...] = ()  # of an operator's results
+    is_independent: bool = False  # its result for an event depends on no other event
 
 
 def findings_of(found: Extraction, why_python: str, versions: Versions = ()) -> Findings:

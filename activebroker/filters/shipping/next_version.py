@@ -96,8 +96,12 @@ def has_code_of(running: Envelope, new: Envelope, key: bytes) -> bool:
         return False
 
 
-def check_parents(channel: str, closed: Sequence[str]) -> None:
-    """Raise InvalidFilter if a filter that is to change has `closed` parents."""
+def check_changeable(channel: str, closed: Sequence[str], divided: str) -> None:
+    """Raise InvalidFilter if a filter has `closed` parents, or belongs to a `divided` step."""
+    if divided:
+        raise InvalidFilter(
+            f"{divided!r} runs in shards, which change only together: apply its pipeline."
+        )
     if closed:
         raise InvalidFilter(
             f"The filter of channel {channel!r} cannot change, since its parent {closed[0]!r} is "

@@ -60,7 +60,7 @@ from activebroker.filters.shipping.filter_spec import FilterSpec
 from activebroker.filters.shipping.findings import findings_of
 from activebroker.filters.shipping.outputs import PackedOutput, is_decided
 from activebroker.filters.shipping.package_versions import versions_of
-from activebroker.filters.shipping.partitioning import check_partitioned
+from activebroker.filters.shipping.partitioning import check_partitioned, remembers
 from activebroker.filters.shipping.projection import Usage, chosen_by, only_looks, sent
 from activebroker.filters.shipping.purity import with_digest
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
@@ -214,7 +214,10 @@ def pack(
         copies=None if parents else copied_fields(spec, input_type, extraction),
         disorder=disorder_of(spec, parents or {"": input_type}),
     )
-    findings = msgspec.structs.replace(findings, defers=_defers(spec))
+    is_independent = not remembers(spec.cls, unsigned)
+    findings = msgspec.structs.replace(
+        findings, defers=_defers(spec), is_independent=is_independent
+    )
     unsigned = msgspec.structs.replace(unsigned, findings=findings)
     if not spec.lineage.partitioned:
         types = input_type.cls, output.cls, special

@@ -119,6 +119,19 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
         return (self.findings and self.findings.copies) or UNKNOWN
 
     @property
+    def is_independent(self) -> bool:
+        """Whether any instance of the filter can take any event."""
+        is_stated = self.findings is not None and self.findings.is_independent
+        is_whole = self.shares or self.several or self.unites or self.on_error == "stop"
+        return (is_stated or self.outputs is not None) and not is_whole
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether a new instance makes the same of an event again, under the same offset."""
+        is_plain = self.in_step and not (self.tables or self.commits or self.calls or self.author)
+        return is_plain and self.is_independent and not self.lineage.carries
+
+    @property
     def varies(self) -> bool:
         """Whether the filter's output depends on several suppliers, or on the clock."""
         spans_suppliers = self.shared and (self.stateful or self.alignment is not None)

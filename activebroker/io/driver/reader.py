@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError, Closed
-from activebroker.core.timeouts import SOURCE_STOP_TIMEOUT
+from activebroker.core.timeouts import REQUEST_TIMEOUT, SOURCE_STOP_TIMEOUT
 from activebroker.events import JSON, EventType
 from activebroker.io.connector import Context
 from activebroker.io.driver.alignment import AlignmentPoll
@@ -28,12 +28,12 @@ from activebroker.io.driver.numbered import Numbered, ParsedSet, paced_of, predi
 from activebroker.io.driver.partition import Demand, Partition, covers
 from activebroker.io.driver.suppliers import NotTaken, Suppliers, of_the_fabric
 from activebroker.io.failures import catching_panics, reading
-from activebroker.io.source import ColumnarSource, GrowingSource, Records, Source
+from activebroker.io.source import ColumnarSource, DivisibleSource, GrowingSource, Records, Source
 from activebroker.matching import EVERYTHING
 from activebroker.matching.fields import read_by
 from activebroker.matching.interest import Paced
 from activebroker.node.inputs import SourceDriven
-from activebroker.protocol.sources import ReportIdle, StartSource
+from activebroker.protocol.sources import ListPartitions, ReportIdle, StartSource, reader_id
 from activebroker.records.block import Block, Decoded
 from activebroker.records.decoding import Parsed
 from activebroker.records.pacing import pacing
@@ -71,7 +71,9 @@ class Reader:
         self._passing = () if has_thread else (KeyboardInterrupt,)  # Ctrl-C ends a simulation
         self._order = order
         self._host = host
-        self._monitor = Monitor(order.spec, host.post, host.now, order.run)
+        reporter = replace(order.spec, id=reader_id(order.spec.id, order.reader[0]))
+        self._monitor = Monitor(reporter, host.post, host.now, order.run)
+        self._listed: tuple[set[str], set[str]] | None = None  # as the directory has confirmed
         self._committer = Committer(order, host)
         self.suppliers = Suppliers(order, host, self._committer, self._until)
         self._backlog = Backlog(host.post, host.now)
@@ -189,6 +191,9 @@ class Reader:
     def _open(self) -> Steps[Source]:
         if self._source is None:
             self._source, self._type = self._host.make()
+            if isinstance(self._source, DivisibleSource):
+                self._source._reader = self._order.reader
+                self.suppliers.owns = self._source._owns
             if isinstance(self._source, GrowingSource):
                 self._source.watch_partitions(AlignmentPoll(self._host, self._order.channel))
         if not self.suppliers.partitions:
@@ -226,6 +231,8 @@ class Reader:
                     yield from suppliers.commit()
                     yield from suppliers.close(sorted(idle))
                 yield from self._supply(source, [each for each in listed if each not in ended])
+            if isinstance(source, DivisibleSource) and self._order.reader[1] > 1:
+                yield from self._await_readers(source)
             self._apply(source)
             self._attend()
             if suppliers.partitions and not self._demand:
@@ -253,6 +260,23 @@ class Reader:
                     ended.add(records.partition)
             self._backlog.published(found, suppliers.partitions)
             yield 0.0
+
+    def _await_readers(self, source: DivisibleSource) -> Steps[None]:
+        """Wait until the other readers have opened their partitions. Otherwise this reader's
+        events would advance a watermark past the first events of those."""
+        own, foreign = self._listed or (set(), set())
+        opened = tuple(e for e in self.suppliers.partitions if source._is_elastic and e not in own)
+        awaited = tuple(each for each in source._foreign_partitions() if each not in foreign)
+        while self._listed is None or opened or awaited:
+            question = ListPartitions(self._order.spec.name, self._order.run, opened, awaited)
+            answer = self._host.ask(question, REQUEST_TIMEOUT)
+            answer.add_done_callback(lambda _: self._host.wake())
+            yield from self._until(answer.done)
+            if answer.exception() is None and answer.result():
+                self._listed = own.union(opened), foreign.union(awaited)
+                return
+            self._backlog.deny()
+            yield from self._sleep(READ)
 
     def _supply(self, source: Source, names: list[str]) -> Steps[None]:
         yield from self.suppliers.open(names, source.guarantee == "exactly once")

@@ -15,14 +15,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from activebroker.core.errors import ActiveBrokerError
-from activebroker.core.names import fitted
 from activebroker.core.timeouts import REQUEST_TIMEOUT
 from activebroker.io.driver.committer import Committer
 from activebroker.io.driver.host import Host, Steps
 from activebroker.io.driver.partition import Demand, Partition
 from activebroker.io.source import Records
 from activebroker.protocol.requests import CloseSupplier, OpenSupplier
-from activebroker.protocol.sources import NEW, Cursor, StartSource
+from activebroker.protocol.sources import NEW, Cursor, StartSource, supplier_of
 from activebroker.protocol.status import Activity
 
 Until = Callable[[Callable[[], bool]], Steps[None]]
@@ -47,6 +46,7 @@ class Suppliers:
     def __init__(self, order: StartSource, host: Host, committer: Committer, until: Until) -> None:
         self.partitions: dict[str, Partition] = {}
         self.is_stale = True
+        self.owns: Callable[[str], bool] = lambda partition: True  # and no other reader does
         self._order = order
         self._host = host
         self._committer = committer
@@ -69,7 +69,7 @@ class Suppliers:
             yield from self.commit({name: Cursor(new[name].position, NEW) for name in begun})
         for name, cursor in new.items():
             cursor = stored[name] if repeats else Cursor(cursor.position)
-            names = self._order.channel, fitted(f"{source}/{name}") if name else source
+            names = self._order.channel, supplier_of(source, name)
             partition = self.partitions[name] = Partition(*names, cursor, host.now, self._changed)
             seq = None if cursor.stream is None else cursor.seq
             opening = OpenSupplier(*names, host.name, cursor.stream, source=True, seq=seq)
@@ -122,7 +122,8 @@ class Suppliers:
 
     def end_again(self) -> Steps[None]:
         """End the streams whose ends were under way when an earlier attempt failed."""
-        if ending := [name for name, each in self._committer.cursors.items() if each.ending]:
+        cursors = self._committer.cursors
+        if ending := [name for name, each in cursors.items() if each.ending and self.owns(name)]:
             yield from self.open(ending, repeats=True)
             yield from self.end(ending)
 

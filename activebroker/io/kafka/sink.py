@@ -19,7 +19,7 @@ from activebroker.io.kafka.registry import Writer
 from activebroker.io.kafka.selection import WRITTEN
 from activebroker.io.kafka.settings import SinkOptions, check_topic, options_of
 from activebroker.io.payload_options import protobuf_of
-from activebroker.io.sink import Refused, Sink
+from activebroker.io.sink import DivisibleSink, Refused
 from activebroker.io.url import Url
 from activebroker.records.encoders import contents_with_floats, json_messages
 from activebroker.records.message_fields import without_members
@@ -40,7 +40,7 @@ _KEYLESS = (
 )
 
 
-class KafkaSink(Sink):
+class KafkaSink(DivisibleSink):
     """Writes each event once, for consumers with `isolation.level=read_committed`."""
 
     guarantee: Guarantee = "exactly once"
@@ -55,6 +55,9 @@ class KafkaSink(Sink):
         if not self._options.transactions:
             self.guarantee = "at least once"
         self._opened = ExitStack()
+
+    def _ordering_key(self) -> tuple[str, ...]:
+        return (self._options.key,) if self._options.key else ()
 
     def open(self, context: Context) -> bytes | None:
         options, name = self._options, f"activebroker-{context.id}"

@@ -15,6 +15,7 @@ from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
 from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
 
 from activebroker.core.errors import Cause, ConnectorFailed
+from activebroker.filters.partitioned.shard import owner_of
 from activebroker.io.connector import Context
 from activebroker.io.kafka.cluster import Cluster, NoTopic, Part, log
 from activebroker.io.kafka.group import Group
@@ -22,7 +23,13 @@ from activebroker.io.kafka.messages import Format, Readability, Run
 from activebroker.io.kafka.pace import SHARES, Measurement, Pace, share_of
 from activebroker.io.kafka.selection import Selection
 from activebroker.io.kafka.settings import SourceOptions, options_of, selects
-from activebroker.io.source import GrowingSource, MeasurableSource, Position, Records
+from activebroker.io.source import (
+    DivisibleSource,
+    GrowingSource,
+    MeasurableSource,
+    Position,
+    Records,
+)
 from activebroker.io.url import Url
 from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 
@@ -37,7 +44,7 @@ def _part_of(message: Any) -> Part:
     return message.topic(), message.partition()
 
 
-class KafkaSource(MeasurableSource, GrowingSource):
+class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
     """Reads the committed records of a topic, or of all that match a pattern.
 
     A position has the next `offset`, and the id of the `topic`: offsets mean nothing in another
@@ -45,6 +52,7 @@ class KafkaSource(MeasurableSource, GrowingSource):
     """
 
     guarantee = "exactly once"
+    _is_elastic = True
 
     def __init__(self, url: Url) -> None:
         super().__init__(url)
@@ -77,7 +85,11 @@ class KafkaSource(MeasurableSource, GrowingSource):
             self._opened.callback(self._format.registry.close)
         self._cluster = cluster = Cluster(self.url, options)
         self._opened.callback(cluster.close)
-        parts = self._select(positions)
+        parts = self._own(every := self._select(positions))
+        # The other readers may have stored their first positions before this one has.
+        self._initial = max((e.get("initial", 0) for e in positions.values()), default=len(every))
+        is_first = not positions
+        positions = {name: each for name, each in positions.items() if self._owns(name)}
         share = share_of(len(parts) or 1)
         self._pace = Pace(SHARES * share)
         self._measurement: Measurement | None = None
@@ -94,7 +106,9 @@ class KafkaSource(MeasurableSource, GrowingSource):
                 self._ends = self._offsets(parts, end=True)
             self._assign(known)
             new = [part for part in parts if part not in known]
-            self._begin(self._offsets(new) if positions else self._starts(new))
+            first = [part for part in new if is_first or part[1] < self._initial]
+            added = [part for part in new if part not in first]
+            self._begin(self._offsets(added) | (self._starts(first) if first else {}))
             # These end before anything is fetched, so the broker would not object.
             past = [each for each, end in self._ends.items() if self._next[each] > end]
             for each, end in cluster.offsets(past, end=True, committed=False).items():
@@ -104,6 +118,16 @@ class KafkaSource(MeasurableSource, GrowingSource):
 
     def partitions(self) -> Sequence[str]:
         return [*self._names, *(news.partition for news in self._news if news.retired)]
+
+    def _owns(self, partition: str) -> bool:
+        number, count = self._reader
+        return owner_of(partition.rpartition("/")[0] or partition, count) == number
+
+    def _foreign_partitions(self) -> Collection[str]:
+        return list(filterfalse(self._owns, self._topics.parts)) if self._options.follow else ()
+
+    def _own(self, parts: list[Part]) -> list[Part]:
+        return [part for part in parts if self._owns(self._topics.name(part))]
 
     def watch_partitions(self, is_aligned: Callable[[], bool]) -> None:
         self._is_aligned = is_aligned
@@ -122,11 +146,13 @@ class KafkaSource(MeasurableSource, GrowingSource):
                 return news
             if not self._next and not self._options.follow:
                 return None
-            if (new := self._topics.refresh()) and self._options.follow:
+            known = len(self._topics.parts)
+            if (new := self._own(self._topics.refresh())) and self._options.follow:
                 self._note(new)
                 self._begin(self._offsets(new))
             # New partitions are named by `partitions` before they are returned.
-            self._held = [] if self._news or self._faults else self._consume(timeout)
+            has_news = self._news or self._faults or len(self._topics.parts) > known
+            self._held = [] if has_news else self._consume(timeout)
             return self._release(0)
 
     def _release(self, timeout: float) -> list[Records]:
@@ -139,7 +165,7 @@ class KafkaSource(MeasurableSource, GrowingSource):
                 return []
             known |= {name: e.position["offset"] + (e.lag or 0) for name, e in read.items()}
             if new:
-                self._note(new)
+                self._note(new := self._own(new))
                 self._begin(self._offsets(new))
                 return []
         held, self._held = self._held, []
@@ -331,6 +357,8 @@ class KafkaSource(MeasurableSource, GrowingSource):
         """The records that lie before the partition's next offset."""
         after = self._next[partition]
         position = {"version": VERSION, "offset": after, "topic": self._topics.ids[partition[0]]}
+        if self._reader[1] > 1 and not self._topics.is_pattern:
+            position["initial"] = self._initial
         if (deleted := self._deleted.get(partition)) is not None:
             position["deleted"] = deleted
         asked = TopicPartition(*partition)

@@ -398,6 +398,7 @@ class Inlets:
             opened.began,
             opened.window,
             opened.elastic,
+            opened.rereads,
         )
         if (flow := inlet.flows.get(opened.flow)) is not None:
             flow.shared = stage is None

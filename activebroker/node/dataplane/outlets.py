@@ -205,11 +205,14 @@ class Outlets:
             # Once it has begun to publish again, a subscription has missed some of that.
             earlier = None if outlet.emitted.events else outlet.before.get(spec.subscriber)
             earlier = earlier or max(outlet.begins, before.get(spec.supplier or "", NOWHERE))
-        retains = retains or spec.recovers or (outlet is not None and outlet.is_source)
+        fed = self._plane.stages.built.get(spec.inlet)
+        # A step at a reader acknowledges nothing: see `acknowledgement_trace.py`.
+        is_beside = spec.target == self._context.here and fed is not None and fed.spec.input.rereads
+        is_reread = spec.rereads or (outlet is not None and outlet.is_source)
+        retains |= spec.recovers or (is_reread and not is_beside)
         # A numbered batch is not published again once it is acknowledged.
         if outlet is not None and outlet.supplier and spec.subscriber == f"inlet {spec.inlet}":
             retains |= outlet.stream != outlet.id and is_numbered((outlet.stream, 0))
-        fed = self._plane.stages.built.get(spec.inlet)
         retains |= spec.target == self._context.here and fed is not None and bool(fed.spec.spooled)
         tracks = outlet is not None and (retains or outlet.tracks) and not spec.upto
         stage = self._plane.stages.get(spec.outlet)
@@ -233,6 +236,7 @@ class Outlets:
             FLOW_CREDIT_BYTES if outlet is None else outlet.first_credit(spec),
             outlet is not None and outlet.is_elastic(spec),
             dict(known.passed) if known else {},
+            spec.rereads,
         )
         if spec.log is not None and isinstance(outlet, SpoolOutlet):
             opened = structs.replace(opened, begins=(outlet.stream, 0), began=(outlet.stream, 0))

@@ -207,6 +207,7 @@ class Executor:
             if isinstance(self._runner, AlignedRunner):
                 self._runner.table = self._store.blocks
                 self._runner.select = partial(_wanted, SetIndex())
+                self._runner.shard = self.spec.input.shard
             elif isinstance(self._runner, RowGroup) and envelope.alignment is not None:
                 select = partial(_wanted, SetIndex())
                 self._runner.selection = SelectionCheck(payload, envelope, select)
@@ -368,6 +369,8 @@ class Executor:
         if self._unreadable is not None:
             return RunResult(failures=[self._unreadable], stopped=True)
         items = self.spec.cut(work.items)
+        if (shard := self.spec.input.shard) and not (work.replays or work.spans or work.offer):
+            items = shard.among(items)
 
         def run() -> RunResult:
             if work.pins:  # like on_start, indexing a large table may take longer than an event
@@ -588,7 +591,8 @@ class Executor:
         """Write to a sink, or commit."""
         match work:
             case RunStage(stage, items):
-                result = sink.finish() if work.end else sink.write(items, work.spans, work.offer)
+                told = work.spans, work.offer, work.counts
+                result = sink.finish() if work.end else sink.write(items, *told)
                 result.written = sink.take_written()
                 if result.failures and not result.rows:
                     result.rows = failed_rows(result.failures, items)

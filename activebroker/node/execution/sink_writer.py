@@ -18,10 +18,12 @@ from itertools import zip_longest
 from typing import Protocol, TypeVar
 
 import msgspec
+import numpy as np
 
 from activebroker.core import decoding
 from activebroker.core.errors import ConnectorFailed
 from activebroker.events import Batch, sketch
+from activebroker.events.small_batch import Ints
 from activebroker.filters import Failure, RunResult
 from activebroker.filters.call_options import Offer
 from activebroker.filters.event_time.alignment import Standing
@@ -33,6 +35,7 @@ from activebroker.protocol.stage_spec import StageSpec
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 Span = tuple[str, Offset]  # the stream of a batch, and the offset after it
+Pending = tuple[Batch, Span | None, Ints | None]  # with the offsets of its rows, if those have gaps
 
 
 class Target(Protocol):
@@ -84,9 +87,10 @@ class SinkWriter:
         self._awaited: set[str] = set()  # streams whose replay has yet to come to its `_seqs`
         self._undone: set[str] = set()  # streams whose `_had` is from before a restore
         self._has_warned = self._has_told = False
+        self._has_strays = False
         self._differs = False  # until the next result says so
         self._saved: Offsets = dict(spec.checkpoint.inputs) if spec.checkpoint else {}
-        self._pending: list[tuple[Batch, Span | None]] = []  # since the last commit
+        self._pending: list[Pending] = []  # since the last commit
         # Those of the last commit, whose checkpoint may not be stored. A replay needs all.
         self._before: Offsets = dict(self._saved) if self._may_replay else {}
         self._marked: Offsets = {}  # by the mark in the other system
@@ -104,13 +108,21 @@ class SinkWriter:
             self.target.failed(error)
 
     def write(
-        self, items: Sequence[Batch | str], spans: Sequence[Span], offer: Offer | None = None
+        self,
+        items: Sequence[Batch | str],
+        spans: Sequence[Span],
+        offer: Offer | None = None,
+        counts: Sequence[bytes] = (),
     ) -> RunResult:
-        """Batches without spans are dead letters that are replayed. It takes all of an offer."""
+        """Batches without spans are dead letters that are replayed. It takes all of an offer. A
+        shard gets the `counts` of the rows, since those of other shards lie between them."""
         result = RunResult()
         batches = [each for each in items if isinstance(each, Batch)]
-        for batch, span in zip_longest(batches, spans):
-            result.failures += self._persist(partial(self._write, batch, span)) or ()
+        for batch, span, at in zip_longest(batches, spans, counts):
+            own = self._own(batch, span, np.frombuffer(at, np.int64) if at else None)
+            result.failures += self._check_key(batch)
+            if own is not None:
+                result.failures += self._persist(partial(self._write, *own)) or ()
         if not (items or self._is_open):  # see `SinkOrder`
             self.prepare()
         self._ended.difference_update(name for name, _ in spans)
@@ -118,6 +130,28 @@ class SinkWriter:
         if self._is_open:
             result.standing = Standing(held=(*self._marked, *self._had, *self._offsets()))
         return self._with_late(result)
+
+    def _check_key(self, batch: Batch) -> list[Failure]:
+        """Report once that the events of one key may reach several shards."""
+        shard = self._spec.input.shard
+        if shard is None or self._has_strays or not shard.has_strays(batch):
+            return []
+        self._has_strays = True
+        error = (
+            f"KeyChanged: a step above has changed {', '.join(shard.expects)}, by which its events "
+            "are divided. All are written, but those of one key may be out of order. Give the new "
+            "value another name, and make that the sink's key."
+        )
+        return [Failure(self._spec.channel, "sink", batch.supplier, -1, error, "")]
+
+    def _own(self, batch: Batch, span: Span | None, counts: Ints | None) -> Pending | None:
+        """Without the rows of other shards, which an outlet of an earlier release sends too."""
+        shard = self._spec.input.shard
+        if shard is None or span is None or (rows := shard.rows(batch)) is None:
+            return batch, span, counts
+        if counts is None:
+            counts = Chunk(batch, upto=span[1]).rows
+        return (batch.take(rows), span, counts[rows]) if len(rows) else None
 
     def take_written(self) -> Offsets | None:
         """How far earlier places have committed, once that is known; only once."""
@@ -181,8 +215,8 @@ class SinkWriter:
                     self._warn("may make other output than before. All of it is written again")
             elif mark.number > self._commits:  # a commit has succeeded without an answer
                 self._committed()
-        for index, (batch, span) in enumerate(self._pending):
-            if (new_rows := self._new(batch, span)) is not None:
+        for index, (batch, span, counts) in enumerate(self._pending):
+            if (new_rows := self._new(batch, span, counts)) is not None:
                 for row, reason in self.target.write(new_rows):
                     if (place := (index, row + len(batch) - len(new_rows))) not in self._refused:
                         self._refused.add(place)
@@ -207,11 +241,11 @@ class SinkWriter:
     def _is_of_this_fabric(self, mark: Mark) -> bool:
         return self._spec.durable or mark.writer > self._spec.stream - self._spec.id
 
-    def _new(self, batch: Batch, span: Span | None) -> Batch | None:
+    def _new(self, batch: Batch, span: Span | None, rows: Ints | None) -> Batch | None:
         """What no earlier place has committed of a batch."""
         if span is None or (had := self._had.get(span[0])) is None:
             return batch
-        name, chunk = span[0], Chunk(batch, upto=span[1])
+        name, chunk = span[0], Chunk(batch, True, span[1], None, rows)
         old, new = split(chunk, had, self._spec.input.sequenced)
         stream, highest = self._seqs.get(name, NOWHERE)
         may_differ = not self._spec.durable or stream < self._spec.input.restore_era
@@ -238,15 +272,15 @@ class SinkWriter:
                 *(self._spec.channel, what),
             )
 
-    def _write(self, batch: Batch, span: Span | None) -> list[Failure]:
-        if (new := self._new(batch, span)) is None:
+    def _write(self, batch: Batch, span: Span | None, counts: Ints | None) -> list[Failure]:
+        if (new := self._new(batch, span, counts)) is None:
             return []
         if new.projection is not None:
             why = "It was sent with only some of its fields, and a sink writes all."
             return [self._failure(new.slice(row, 1), why) for row in range(len(new))]
         refused = self.target.write(new)
         self._refused.update((len(self._pending), row) for row, _ in refused)
-        self._pending.append((new, span))
+        self._pending.append((new, span, None if counts is None else counts[-len(new) :]))
         self.target.done(new.num_rows - len(refused), len(refused))
         return [self._failure(new.slice(row, 1), reason) for row, reason in refused]
 
@@ -263,11 +297,11 @@ class SinkWriter:
         self.target.done(0, 0)
 
     def _offsets(self) -> Offsets:
-        return dict(span for _, span in self._pending if span is not None)
+        return dict(span for _, span, _ in self._pending if span is not None)
 
     def _pending_seqs(self) -> Offsets:
         seqs: Offsets = {}
-        for batch, span in self._pending if self._may_replay or self._spec.durable else ():
+        for batch, span, _ in self._pending if self._may_replay or self._spec.durable else ():
             if span is not None and len(batch) and (self._may_replay or not self._is_seq(span[1])):
                 name, (stream, _) = span
                 so_far = seqs.get(name) or self._seqs.get(name, NOWHERE)

@@ -31,7 +31,11 @@ class PacedWriter(SinkWriter):
     _sent: tuple[int, Sequence[tuple[int, str]]] = 0, ()
 
     def write(
-        self, items: Sequence[Batch | str], spans: Sequence[Span], offer: Offer | None = None
+        self,
+        items: Sequence[Batch | str],
+        spans: Sequence[Span],
+        offer: Offer | None = None,
+        counts: Sequence[bytes] = (),
     ) -> RunResult:
         batches = [each for each in items if isinstance(each, Batch)]
         if not (total := sum(map(len, batches))):

@@ -8,10 +8,12 @@ import time
 from collections.abc import Callable, Sequence
 
 from activebroker.events import Batch, EventType
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.io import Context, Sink, Url
 from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
 from activebroker.io.failures import catching_panics
 from activebroker.io.schemes import SINKS, sink_at
+from activebroker.io.sink import DivisibleSink
 from activebroker.io.url import FILE, POSTGRESQL
 from activebroker.node.inputs import Input
 from activebroker.protocol.roles import SinkRole
@@ -59,7 +61,9 @@ class SinkTarget:
         place: tuple[bytes, str],
         post: Callable[[Input], None],
         opens: bool,
+        shard: Shard | None = None,
     ) -> None:
+        self._shard = shard
         self._spec = spec
         self._context = Context(spec.name, spec.id, type)
         self._key = (*place, spec.name)
@@ -78,6 +82,8 @@ class SinkTarget:
             if given is None:
                 raise NotAdded("It waits for its program to add it again.")
             self._sink = sink_at(given) if isinstance(given, Url) else given
+            if self._shard is not None and isinstance(self._sink, DivisibleSink):
+                self._sink._writer = self._shard.number, self._shard.count
         self._is_open = True
         mark = self.opened.open(self._context)
         self._monitor.set(guarantee=self.opened.guarantee)

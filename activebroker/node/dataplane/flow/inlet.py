@@ -201,6 +201,7 @@ class Inlet:
         began: Offset | None = None,
         window: int = FLOW_CREDIT_BYTES,
         elastic: bool = False,
+        rereads: bool = False,
     ) -> None:
         """A flow begins; the arguments are the fields of `FlowOpened`.
 
@@ -214,7 +215,7 @@ class Inlet:
             self.leaving.pop(outlet, None)
         repeats = flow_id in self.flows and self.flows[flow_id].repeats
         flow = self.flows[flow_id] = InFlow(flow_id, source, outlet, _EMPTY, supplier, recovers)
-        flow.window, flow.elastic, flow.repeats = window, elastic, repeats
+        flow.window, flow.elastic, flow.repeats = window, elastic, repeats or rereads
         if supplier is not None and not recovers:
             if len(self._own_flows) > 2 * len(self.flows):
                 self._own_flows = {o: f for o, f in self._own_flows.items() if f.id in self.flows}
@@ -428,7 +429,8 @@ class Inlet:
                 self.dropped.append((flow, item.nbytes if isinstance(item, Chunk) else 0))
                 continue
             if flow.repeats and isinstance(item, Chunk):
-                known, new = split(item, self.received[item.batch.supplier], by_seq=True)
+                had = self.received.get(item.batch.supplier, NOWHERE)
+                known, new = split(item, had, by_seq=True)
                 if known is not None:
                     self.dropped.append((flow, known.nbytes))
                 if new is None:
@@ -484,7 +486,7 @@ class Inlet:
 
     def _has_end(self, end: StreamEnded) -> bool:
         """Whether a source repeats the end of a stream."""
-        return end.upto == self.received.get(end.supplier)
+        return end.upto <= self.received.get(end.supplier, NOWHERE)
 
     def _lose(self, flow_id: int) -> None:
         self._lost.add(flow_id)

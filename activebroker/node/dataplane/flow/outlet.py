@@ -46,6 +46,7 @@ from activebroker.matching import (
 from activebroker.matching.rights import allowed
 from activebroker.matching.thinning import Lead, thinned
 from activebroker.node.dataplane.flow.back_pressure import Carry
+from activebroker.node.dataplane.flow.exchange import Exchanger, only, tracked_for
 from activebroker.node.dataplane.flow.retention import Retention
 from activebroker.node.dataplane.flow.subscribers import (
     OutFlow,
@@ -124,6 +125,7 @@ class Outlet(Retention):
         self.progress: dict[str, tuple[Chunk, Lead]] = {}
         self.watermarks: Watermarks = ()  # of its stage, after all that it has emitted
         self.watchers: dict[int, Watermarks] = {}  # by flow that wants them: the last that it got
+        self._exchanger: Exchanger | None = None  # once a shard subscribes
         self._finishing: dict[int, Offsets] = {}  # flows that end when the outlet has come so far
 
     def repeats(self, suppliers: Collection[str] | None = None) -> bool:
@@ -183,6 +185,8 @@ class Outlet(Retention):
             member=spec.member,
             passed=passed,
             thins_after=spec.thins_after,
+            shard=spec.shard,
+            rereads=spec.rereads,
         )
         self.before.pop(spec.subscriber, None)
         self.has_retained |= retains or spec.recovers
@@ -248,6 +252,8 @@ class Outlet(Retention):
                 self._put(subscriber, supplier, part)
                 parts, largest = parts + 1, max(largest, part.batch.num_rows)
         self.spread = parts, largest
+        if self._exchanger is not None:
+            self._exchanger.forget()
         self._measure_room(max(1, chunk.nbytes))
         if self._finishing:
             self._finish()
@@ -521,13 +527,22 @@ class Outlet(Retention):
         if isinstance(item, Chunk) and subscriber.interest.paced and subscriber.thins_after:
             early, _ = split(item, subscriber.thins_after.get(supplier, NOWHERE), self.by_seq)
             tracked = tracked if early is None else subscriber.interest.tracked
+        own = None
+        if (shard := subscriber.shard) and isinstance(item, Chunk) and not is_numbered(item.upto):
+            self._exchanger = self._exchanger or Exchanger()
+            own = self._exchanger.rows(item.batch, shard)
+            if (tracked := tracked_for(shard, subscriber.interest)) is None:
+                if (part := only(item, own)) is None:
+                    return
+                item = part
         # A numbered batch is known again by its offset, so it stays whole.
         if tracked is None or not isinstance(item, Chunk) or is_numbered(item.upto):
             if self.progress:
                 self.send_progress(name)
             self._send_to(subscriber, supplier, item)
             return
-        for piece, lead in thinned(item, tracked, self.by_seq, partial(self.in_set, subscriber)):
+        in_set = partial(self.in_set, subscriber)
+        for piece, lead in thinned(item, tracked, self.by_seq, in_set, own):
             # A stage would lose what waits if it moved, or was recovered.
             waits = lead is not None and lead.may_wait and self.supplier is not None
             if (before := self.progress.get(name)) and not (lead and lead.reaches(before[1])):
@@ -541,7 +556,7 @@ class Outlet(Retention):
                 self._send_to(subscriber, supplier, piece)
 
     def _send_to(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
-        if self.is_source and isinstance(item, Chunk):
+        if (self.is_source or subscriber.rereads) and isinstance(item, Chunk):
             # A source repeats its events in other batches. A subscriber that drops all of one would
             # never acknowledge an offset beyond it.
             item = cut_short(item, (item.upto[0], item.batch.last_seq + 1))

@@ -12,6 +12,7 @@ from activebroker.core import coverage
 from activebroker.core.indexed import Indexed
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.core.names import interned
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.matching import (
     EVERYTHING,
     Audience,
@@ -80,11 +81,15 @@ class Subscriber:
     on_its_way: Offsets | None = None  # by its flow before a relay's: see `reclaim.py`
     thins_after: Offsets = field(default_factory=dict)  # see `FlowSpec`
     had_keys: bool = False  # a table's keys may have selected its events, now or before
+    shard: Shard | None = None  # this and the next: see `FlowSpec`
+    rereads: bool = False
 
     def open_flow(self, supplier: str) -> OutFlow | None:
         """Its flow, if a supplier's events can leave by that at once, and unchecked."""
         flow = self.flow
         if flow is None or self.closed or supplier in self.since or self.right:
+            return None
+        if self.shard is not None or self.rereads:
             return None
         return flow if flow.credit > 0 and not (flow.waiting or flow.spec.cuts) else None
 

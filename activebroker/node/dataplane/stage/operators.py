@@ -251,6 +251,12 @@ class SinkOperator(FilterOperator):
     def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
         super().__init__(spec, envelope)
         self.exact = self.stateless = False
+        self._is_shard = spec.input.shard is not None
+
+    def counts(self, piece: WorkPiece) -> tuple[bytes, ...]:
+        chunks = (item for item in piece.items if isinstance(item, Chunk) and self._is_shard)
+        known = (item.positions for item in chunks)
+        return tuple(b"" if at is None else as_array(at).astype("int64").tobytes() for at in known)
 
     def on_open(
         self, checkpointer: Checkpointer, outlet: Outlet

@@ -172,6 +172,7 @@ class Processor:
         operator, spec = self.operator, self.spec
         is_plain = operator.stateless and spec.sequenced and isinstance(spec.role, FilterRole)
         is_stored = spec.spooled or (spec.durable and self.checkpointer.recovers)
+        is_plain &= not (spec.input.rereads or spec.input.shard)
         return is_plain and not (
             operator.tables or is_stored or isinstance(operator, UnionOperator)
         )

@@ -61,6 +61,7 @@ def post_failures(port: Port, stage: Processor, receipts: Receipts, gone: bool) 
         tell(LettersPosted(spec.channel, spec.id, covered=resumed))
     if outbox.has_letters:
         urgent = gone or stage.inlet.quiet or stage.changer.is_under_way
+        urgent |= spec.input.rereads  # they have to precede the commit of their source
         firsts = outbox.firsts
         if (posted := outbox.take(port.context.now, urgent)) is not None:
             for page in in_pages(posted):

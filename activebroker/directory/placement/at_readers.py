@@ -1,0 +1,161 @@
+"""Stateless steps beside the readers of a divided source.
+
+Such a step is at "supplier", with a stage at each reader and no checkpoint. Its offsets are the
+source's, and the source commits only what has passed it. After a crash another reader repeats
+events, and the step's subscribers drop those that they have.
+
+That needs the same code for an event each time. So the step changes at one place, with a
+checkpoint, and returns to the readers when the source has committed all that the old code has had.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+
+from activebroker.core.errors import ActiveBrokerError, Cause, ProtocolError
+from activebroker.core.timeouts import CHANGE_TIMEOUT
+from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
+from activebroker.directory.handlers.sources import Sources
+from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
+from activebroker.directory.model.graph import origins
+from activebroker.directory.model.names import central_brokers
+from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.placement.moves import Moves
+from activebroker.filters import Envelope
+from activebroker.protocol.specs import Offsets
+from activebroker.protocol.versions import SHARDS
+
+log = logging.getLogger(__name__)
+
+RETRY = 30.0  # seconds after a move to the readers has failed
+GATHERED = "It changes at one place, and then returns to the readers."
+
+
+@dataclass(slots=True)
+class _Return:
+    envelope: Envelope
+    after: Offsets  # its input when it was first seen with that envelope
+    due: float = 0.0
+
+
+class ReaderPlacement:
+    """`whole` gives the obstacle of a change that needs all filters of a family at their places."""
+
+    def __init__(
+        self,
+        context: Context,
+        queue: RequestQueue,
+        moves: Moves,
+        sources: Sources,
+        whole: Callable[[Root], Obstacle],
+    ) -> None:
+        self._context, self._graph = context, context.graph
+        self._queue, self._moves, self._sources, self._whole = queue, moves, sources, whole
+        self._returns: dict[Derived, _Return] = {}
+
+    def gather(self, steps: Iterable[Derived], patience: float) -> Change[None]:
+        """Bring those of these steps to one place that are at readers, with such steps below them.
+        Raises MoveFailed."""
+        own = [each for each in steps if is_at_readers(each)]
+        own = [
+            each for each in self._graph.below(*{e.root: None for e in own}) if _is_below(each, own)
+        ]
+        to = ""
+        for step in reversed(own):
+            to = to or self._place_for(step)
+            yield from self._moves.displace(step, to, patience, GATHERED)
+
+    def changing(self, name: str, change: Change[None], patience: float) -> Change[None]:
+        """A change of a channel's filter, after `gather`."""
+        if isinstance(channel := self._graph.channels.get(name), Derived) and not channel.closed:
+            yield from self.gather([channel], patience)
+        yield from change
+
+    def review(self) -> None:
+        """Move the steps that belong beside readers there, when that is safe."""
+        known, self._returns = self._returns, {}
+        for root in self._sources.divided_roots():
+            for step in filter(_is_away, self._below(root)):
+                plan = known.get(step)
+                if plan is None or plan.envelope is not step.envelope:
+                    plan = _Return(step.envelope, dict(inputs_of(step)))
+                self._returns[step] = plan
+                if self._context.now >= plan.due and self._may_return(step, plan):
+                    plan.due = math.inf
+                    how = self._whole(root), math.inf, root.name
+                    done = partial(self._ended, step, plan)
+                    self._queue.submit(self._return(step, plan), done, *how, about=origins(root))
+
+    def _below(self, channel: Channel) -> Iterable[Derived]:
+        for child in self._graph.children(channel):
+            if child.suits_readers:
+                yield child
+                yield from self._below(child)
+
+    def _may_return(self, step: Derived, plan: _Return) -> bool:
+        is_ready = _is_away(step) and step.next is None and plan.envelope is step.envelope
+        is_ready &= step.suits_readers and not step.parent.recovers
+        return is_ready and self._sources.has_committed(step.root, plan.after)
+
+    def _return(self, step: Derived, plan: _Return) -> Change[None]:
+        if not self._may_return(step, plan):
+            return
+        for child in reversed([*self._graph.below(step)]):
+            if child.at == SUPPLIER and not child.closed and _is_beside(child, step):
+                yield from self._moves.displace(child, step.at, CHANGE_TIMEOUT, GATHERED)
+        yield from self._moves.displace(step, SUPPLIER, CHANGE_TIMEOUT)
+
+    def _ended(
+        self, step: Derived, plan: _Return, result: object, error: ActiveBrokerError | None
+    ) -> None:
+        if error is not None:
+            log.warning("%r stays at %r for now: %s", step.name, step.at, error)
+        is_brief = error is None or error.cause in (Cause.PROCESS_LOST, Cause.NO_SUPPLIER)
+        plan.due = self._context.now + (1.0 if is_brief else RETRY)
+
+    def _place_for(self, step: Derived) -> str:
+        """A reader's place has the step's packages."""
+        members, leaving = self._context.members, self._context.leaving
+        readers = [each.node for each in step.root.outlets.values() if each.source]
+        near = (each.node for each in step.stages.values())
+        places = [*readers, *near, *central_brokers(members)]
+        hosts = (members[e] for e in places if e in members and e not in leaving)
+        return next((each.name for each in hosts if each.is_broker or each.pool), "")
+
+
+def is_at_readers(step: Derived) -> bool:
+    return step.at == SUPPLIER and step.suits_readers and not (step.closed or step.beside)
+
+
+def check_subscriber(context: Context, channel: Channel, node: str) -> None:
+    """Raise ProtocolError for a process that would get the events twice that a reader repeats."""
+    member = context.members.get(node)
+    is_older = member is not None and member.protocols[1] < SHARDS
+    if is_older and isinstance(channel, Derived) and channel.suits_readers:
+        raise ProtocolError(
+            f"Channel {channel.name!r} runs beside the readers of a divided source, and {node!r} "
+            f"is of a release without that. Upgrade it, or subscribe to {channel.root.name!r}."
+        )
+
+
+def _is_away(step: Derived) -> bool:
+    return step.placement.asked == SUPPLIER != step.at and not (step.closed or step.stopped)
+
+
+def _is_below(step: Channel, tops: list[Derived]) -> bool:
+    """Whether a step is one of these, or at its suppliers below one."""
+    if not isinstance(step, Derived) or step.at != SUPPLIER or step.closed:
+        return False
+    return step in tops or _is_below(step.parent, tops)
+
+
+def _is_beside(step: Channel, top: Derived) -> bool:
+    if not isinstance(step, Derived) or step is top:
+        return step is top
+    return step.at == SUPPLIER and _is_beside(step.parent, top)

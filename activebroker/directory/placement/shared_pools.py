@@ -1,0 +1,91 @@
+"""Pools that several steps share: those of a pipeline, or the parts of a source or a sink."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.context import Context
+from activebroker.directory.handlers.sources import Source, Sources
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.model.parts import SUPPLIER
+from activebroker.directory.model.pools import Pool, pool_with
+from activebroker.directory.model.roles import KeyGroup, Merger, Sink
+from activebroker.directory.placement.moves import Moves
+from activebroker.directory.placement.rescaling import among
+from activebroker.protocol.pools import ActorLoad, SharedLoad
+from activebroker.protocol.requests import Move, Spread
+from activebroker.protocol.sources import reader_id
+from activebroker.protocol.status import NodeStatus, combined
+
+
+def steps_in(context: Context, pool: Pool) -> list[Derived]:
+    """The last steps of the plans that keep to a pool, parents first."""
+    own = (e for e in context.graph.derived_downwards() if pool_with(context.pools, e) is pool)
+    return [e for e in own if not (e.closed or e.stopped or e.outer or e.at == SUPPLIER)]
+
+
+def spread(context: Context, moves: Moves, sources: Sources, body: Spread) -> Change[None]:
+    """The readers follow at once, and the steps one by one. Raises as a move does."""
+    if (pool := context.pools.get(body.pool)) is None:
+        return
+    pool.assigned = body.actors
+    if places := context.places_in(pool):
+        move = Move(body.pool, places[0], context.me, body.patience)
+        yield from moves.relocate(among(steps_in(context, pool), places), move)
+    sources.review()
+
+
+def shared_load(
+    context: Context, pool: Pool, sources: Sequence[Source], nodes: Mapping[str, NodeStatus]
+) -> SharedLoad:
+    steps, places = steps_in(context, pool), context.places_in(pool)
+    parts = [each for step in steps for each in step.steps]
+    roots = {each.channel: None for each in sources}
+    parts += [each for each in context.graph.below(*roots) if each.at == SUPPLIER]
+    by_stage = {id: step for step in parts for id in step.stages}
+    own = {name: nodes[name] for name in places if name in nodes and nodes[name].own_cpu_seconds}
+    counters = [each for node in own.values() for each in node.stages if each.id in by_stage]
+    actors = {
+        name: ActorLoad(
+            node.cpu_seconds + node.own_cpu_seconds,
+            {
+                e.id: e.busy_seconds
+                for e in node.stages
+                if e.id in by_stage and _works(by_stage[e.id])
+            },
+        )
+        for name, node in own.items()
+    }
+    readers = [
+        activity
+        for source in sources
+        for run in source.reading
+        if (node := own.get(run.member.name)) is not None
+        if (activity := node.connectors.get(reader_id(source.stored.spec.id, run.number)))
+    ]
+    reading = combined(readers) if readers else None
+    shares = [step.shard.count for step in steps if step.shard is not None]
+    shares += [len(step.branches) for step in steps if isinstance(step, Merger)]
+    shares += [(e.stored.readers and e.stored.readers.count) or pool.spec.most for e in sources]
+    leaving = {
+        id for id, step in by_stage.items() if any(not e.makes for e in step.inlets.values())
+    }
+    is_blocked = any(e.stalled and e.outlet in leaving for node in own.values() for e in node.flows)
+    is_blocked |= any(e.queue_length and isinstance(by_stage[e.id], Sink) for e in counters)
+    return SharedLoad(
+        places,
+        not (places and among(steps, places)),
+        max(shares, default=1),
+        actors,
+        min((each.oldest for each in counters if each.oldest is not None), default=None),
+        (reading.lag or 0) if reading else 0,
+        reading.read if reading else 0,
+        is_blocked,
+    )
+
+
+def _works(step: Derived) -> bool:
+    """Whether more actors shorten the time that a step takes, also if its filter only waits."""
+    is_divided = step.shard is not None or step.at == SUPPLIER or isinstance(step, KeyGroup)
+    return is_divided and not (isinstance(step, Sink) or step.envelope.calls)

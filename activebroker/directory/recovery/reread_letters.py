@@ -1,0 +1,45 @@
+"""Keeps the events that a source reads again from making their dead letters twice.
+
+A step beside the readers has no checkpoint, so another of its stages takes such events for new
+ones. The directory therefore records the last event of each partition on which the step has failed.
+"""
+
+from __future__ import annotations
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from activebroker.core.decoding import decode
+from activebroker.directory.engine.context import Context
+from activebroker.directory.model.channels import Derived
+from activebroker.directory.persistence.format import FAILED_UP_TO
+from activebroker.protocol.letters import Failed, Letter
+from activebroker.protocol.specs import NOWHERE, Offset
+
+
+def without_repeats(
+    context: Context, channel: Derived, failed: list[Failed], is_final: bool
+) -> list[Failed]:
+    """The failures that no other stage has posted. They are recorded if `is_final`: no recovery
+    withdraws them."""
+    if not (failed and channel.suits_readers):
+        return failed
+    root, records = channel.root, context.records
+    outlets = (*root.left.values(), *root.outlets.values())
+    streams = {each.supplier: each.stream for each in outlets if each.source}
+    stored = records.of(FAILED_UP_TO, channel.name)
+    last = {name: decode(stored[name], type=Offset) for name in stored.keys() & streams.keys()}
+
+    def is_new(letter: Letter) -> bool:
+        if (stream := streams.get(letter.supplier)) is None or letter.seq < 0:
+            return True
+        return (stream, letter.seq) > last.get(letter.supplier, NOWHERE)
+
+    new = [(each, tuple(filter(is_new, each.letters))) for each in failed]
+    highest: dict[str, int] = {}
+    for letter in (letter for _, own in new for letter in own if letter.supplier in streams):
+        highest[letter.supplier] = max(letter.seq, highest.get(letter.supplier, -1))
+    for name, seq in highest.items() if is_final else ():
+        records.put(FAILED_UP_TO, channel.name, name, encode((streams[name], seq)))
+    left = (replace(e, count=e.count - len(e.letters) + len(own), letters=own) for e, own in new)
+    return [each for each in left if each.count]

@@ -1,0 +1,106 @@
+"""By which key a filter can be divided into shards that give the results of the whole."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from activebroker.fabric.pipelines.recording import Recorded
+from activebroker.fabric.requests.division import can_hash
+from activebroker.filters import FilterSpec
+from activebroker.filters.event_time.operator import key_function_of
+from activebroker.filters.keyed import KeyedFilter, watermark_of
+from activebroker.filters.partitioned.shard import Exchange, Key
+from activebroker.filters.runners.join_runner import branch_prefix
+from activebroker.filters.shipping.event_time import tracking_of
+from predicate_extract import FALSE
+
+
+def why_unsharded(recorded: Recorded) -> str:
+    """Why a filter has no shards, by whatever key; empty if it may have."""
+    step, envelope = recorded.step, recorded.step.envelope
+    assert envelope is not None
+    reasons = {
+        "it is a union": envelope.unites,
+        "it reads the past, with since=": step.since,
+        "it has partial=True": step.partial,
+        "its rules have no one key": envelope.several,
+        "it has shared objects or intercept hooks": envelope.shares or envelope.intercepts,
+        "an error has to stop all of it": envelope.on_error == "stop",
+    }
+    return next((why for why, applies in reasons.items() if applies), "")
+
+
+def exchanges_of(recorded: Recorded, has_readers: bool) -> tuple[Exchange, ...] | str:
+    """How a filter's input is divided, or why it cannot be. Unless the filter is shared, it has
+    an instance for each supplier anyway, and those of a divided source are many."""
+    step, packed = recorded.step, recorded.packed
+    assert packed is not None
+    envelope, spec = packed.envelope, FilterSpec.of(packed.filter)
+    if has_readers and not (envelope.shared or step.branches):
+        return (Exchange(),)
+    if spec.operator is None and not issubclass(spec.cls, KeyedFilter):
+        return "it has no key"
+    options = spec.operator.watermark if spec.operator else watermark_of(spec.cls)
+    if options is not None and (options.max_jump or options.close_on_idle):
+        return "max_jump and close_on_idle depend on the events of all keys"
+    if (_has_clock(spec) or envelope.alignment) and not (envelope.alignment and envelope.shared):
+        return "its time advances with the events of all keys"
+    found = []
+    for parent, type in zip(step.parents, recorded.inputs, strict=True):
+        name = parent if step.branches else ""
+        if not can_hash(spec.input_type(type), key := _key_of(spec, name)):
+            return "its key is no field of strings or numbers" if key else "it has no key of fields"
+        tracking = tracking_of(spec, name, FALSE) if envelope.alignment else None
+        if envelope.alignment and tracking is None:
+            return "it ignores the time of the events that it does not get"
+        if step.branches:
+            found.append(
+                Exchange(key, tracking and replace(tracking, strict=True), branch_prefix(name))
+            )
+        else:
+            found.append(Exchange(key, tracking))
+    return tuple(found)
+
+
+def key_below(recorded: Recorded, key: Key, is_first: bool = False) -> Key | None:
+    """The key of a filter's output, if each of its shards has the events of some values of `key`.
+    None if its shards would give other results than the whole. An empty key is the supplier."""
+    packed = recorded.packed
+    assert packed is not None
+    envelope, spec = packed.envelope, FilterSpec.of(packed.filter)
+    if why_unsharded(recorded):
+        return None
+    if not key:
+        return None if envelope.shared else key
+    if not (is_first or envelope.is_independent):
+        is_keyed = issubclass(spec.cls, KeyedFilter) and not _has_clock(spec)
+        if not (is_keyed and isinstance(key, Proven) and {*key} <= {*_key_of(spec, "")}):
+            return None
+    if spec.operator is not None:
+        from activebroker.windows import Aggregate  # windows are slow to import
+
+        if isinstance(spec.operator, Aggregate) and not any("." in field for field in key):
+            return Proven(key)
+    targets = [envelope.copies.targets(field) for field in key]
+    if all(targets) and (is_first or isinstance(key, Proven)):
+        return Proven(old if old in new else new[0] for old, new in zip(key, targets, strict=True))
+    return tuple(key)
+
+
+class Proven(tuple[str, ...]):
+    """A key whose fields are known to have the values by which the events were divided. Of others
+    only the names suggest that, so a sink checks it."""
+
+
+def _key_of(spec: FilterSpec, parent: str) -> Key:
+    """Empty for a function."""
+    if (operator := spec.operator) is not None:
+        return () if key_function_of(operator, parent) else operator.key_fields(parent)
+    key = spec.cls.key  # type: ignore[attr-defined]
+    key = key.get(parent) if isinstance(key, dict) else key
+    return (key,) if isinstance(key, str) else tuple(key) if isinstance(key, tuple | list) else ()
+
+
+def _has_clock(spec: FilterSpec) -> bool:
+    cls = spec.cls
+    return not issubclass(cls, KeyedFilter) or cls.moves_clock() or bool(cls.time and cls.shared)
