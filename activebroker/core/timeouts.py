@@ -105,6 +105,8 @@ BROKER_LEAVE_TIMEOUT = 3.0  # to leave on SIGTERM, which SIGKILL often follows
 
 # Pools
 ACTOR_START_TIMEOUT = 600.0  # for Ray to find room for an actor, and to install its packages
+NATIVE_CALL_TIMEOUT = 60.0  # that a filter may keep its actor silent, unless it declares more
+ACTOR_ORDER_TIMEOUT = 3 * ORDER_TIMEOUT  # for an order to a silent actor; less than REQUEST_TIMEOUT
 LAUNCHER_TIMEOUT = 15.0  # of silence, before another broker starts the actors
 UNUSED_POOL_TIMEOUT = 5.0  # that a pool is kept for a program that has stopped asking for it
 ACTORLESS_TIMEOUT = 0.8 * ORDER_TIMEOUT  # without an actor, after which a filter can be closed

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, assert_never
 
 from activebroker.core.errors import ProtocolError
@@ -108,6 +109,7 @@ from activebroker.protocol.messages import (
     CutsStored,
     FailuresReported,
     Heard,
+    PeerSuspected,
     PrepareMove,
     ToDirectory,
 )
@@ -178,6 +180,7 @@ class Node(Components):
         if directory == me.name:
             from activebroker.directory.directory import Directory  # clients never need it
             from activebroker.directory.engine.context import Outside
+            from activebroker.directory.engine.native_calls import allows_native_call
 
             outside = Outside(
                 call=self.calls.call,
@@ -192,6 +195,7 @@ class Node(Components):
             )
             self.directory = Directory(me, outside, budget, stored)
             self.peers.protocol = self.directory.context.protocol
+            self.detector.allows_native_call = partial(allows_native_call, self.directory.context)
             self.guard.lends = self.directory.tables.lends
             self.plane.blocks.adopt(stored.blocks if stored else {})
 
@@ -374,6 +378,8 @@ class Node(Components):
             case CheckpointTaken() if buffers and self.directory and not member_of(source):
                 name = f"output-{self.directory.context.graph.new_number()}"
                 self.directory.told(source, self.stages.holds.with_output(body, name, buffers[0]))
+            case PeerSuspected(peer) if self.peers.actor_silence(peer, self.context.now):
+                pass  # this node misses the actor too, and its detector decides
             case _ if isinstance(body, ToDirectory):
                 if self.directory is not None:
                     self.directory.told(source, body)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from activebroker.node.components import Components
 from activebroker.node.effects import SetTimer
+from activebroker.node.peer_loss import lose
 from activebroker.node.requests import serve_held_calls
 from activebroker.protocol.timers import Timer
 
@@ -11,6 +12,8 @@ from activebroker.protocol.timers import Timer
 def fired(node: Components, key: Timer) -> None:
     match key:
         case "call", int(number):
+            if actor := node.calls.review(number):
+                lose(node, actor)
             node.calls.expired(number)
         case "idle" | "log" as name, int(number):
             node.stages.timer_fired(name, number)

@@ -1,5 +1,6 @@
 """A RayPlace starts actors for a filter, keeps the filter to them, and ends them with it."""
 
+import ctypes
 import os
 import signal
 import subprocess
@@ -147,6 +148,28 @@ def test_an_event_that_kills_actors_ends_in_quarantine(fabric, actors):
         with pytest.raises(ab.ActiveBrokerError, match="quarantine"):
             list(events)
     numbers.close()
+    until(lambda: not pool_actors(), "the actors have ended")
+
+
+@pytest.mark.slow
+def test_an_actor_outlives_native_calls_that_hold_the_gil(fabric, tmp_path):
+    (calls := tmp_path / "calls").touch()
+
+    def load(row):
+        with calls.open("a") as file:
+            file.write(str(row["n"]))
+        ctypes.PyDLL(None).sleep(row["seconds"])  # PyDLL keeps the GIL
+        return row
+
+    rows = fabric.channel("native", ab.Json)
+    loaded = rows.map(load, at=RayPlace(actors=(1, 2), cpus=0), stateless=True)
+    with loaded.subscribe(timeout=60) as events, rows.supplier() as supplier:
+        supplier.publish_batch([{"n": 1, "seconds": 14}, {"n": 2, "seconds": 12}])
+        until(calls.read_text, "the first call has begun")
+        with loaded.subscribe():  # its order waits for the actor
+            assert [each.content["n"] for each in islice(events, 2)] == [1, 2]
+    assert sorted(calls.read_text()) == ["1", "2"]
+    rows.close()
     until(lambda: not pool_actors(), "the actors have ended")
 
 

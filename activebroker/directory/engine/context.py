@@ -10,7 +10,12 @@ from msgspec.msgpack import encode
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Unreachable
 from activebroker.core.limits import REPLICAS
-from activebroker.core.timeouts import ACTORLESS_TIMEOUT, DISTANT_ORDER_TIMEOUT, ORDER_TIMEOUT
+from activebroker.core.timeouts import (
+    ACTORLESS_TIMEOUT,
+    DISTANT_ORDER_TIMEOUT,
+    ORDER_TIMEOUT,
+    REPORT_TIMEOUT,
+)
 from activebroker.directory.model.channels import Derived, Made, Relay
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.parts import Outlet
@@ -188,4 +193,6 @@ class Context:
     def ask(self, node: str, body: CallBody) -> None:
         """Ask a member for something without waiting for the answer."""
         if node in self.members:
-            self.call(node, body, ORDER_TIMEOUT, lambda result, error: None)
+            # The expiry of an order would end a silent actor, and nothing waits for this one.
+            patience = REPORT_TIMEOUT if self.members[node].pool else ORDER_TIMEOUT
+            self.call(node, body, patience, lambda result, error: None)

@@ -12,6 +12,7 @@ import msgspec
 import activebroker.core.errors as errors
 from activebroker.core import decoding
 from activebroker.core.errors import ActiveBrokerError
+from activebroker.core.timeouts import ACTOR_ORDER_TIMEOUT, LOST_AFTER, ORDER_TIMEOUT
 from activebroker.node.context import Context
 from activebroker.node.effects import CancelTimer, SetTimer
 from activebroker.node.links.peers import Peers
@@ -100,6 +101,20 @@ class Calls:
         for call in self.pending.values() if here == self._context.directory else ():
             if call.to != here:
                 call.extension = min(call.extension + seconds, call.patience)
+
+    def review(self, call_id: int) -> str | None:
+        """Before a call expires: an order to a silent actor gets more time, once. Returns the actor
+        if that time is over too, since it has to be declared dead before the order expires."""
+        call, context = self.pending.get(call_id), self._context
+        if call is None or call.refusal or call.extension or call.patience < ORDER_TIMEOUT:
+            return None
+        silence = self._peers.actor_silence(call.to, context.now)
+        if not silence or context.here != context.directory:
+            return None
+        if call.patience < ACTOR_ORDER_TIMEOUT:
+            call.extension, call.patience = ACTOR_ORDER_TIMEOUT - call.patience, ACTOR_ORDER_TIMEOUT
+            return None
+        return call.to if silence >= LOST_AFTER else None
 
     def expired(self, call_id: int) -> None:
         if (call := self.pending.get(call_id)) is not None and call.extension:

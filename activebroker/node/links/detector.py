@@ -9,16 +9,20 @@ timers, and does not count that time as the silence of its peers.
 A long heartbeat applies only while nothing is owed. The directory relies on declaring a silent
 member dead before an order expires. Cost: a device that is out of reach for 10 s during an order
 has to join again.
+
+An actor shares the GIL with its filter, so a native call silences it. The directory spares a silent
+actor for a bounded time, while its address takes connections. For its orders, see `Calls.review`.
 """
 
 from __future__ import annotations
 
+import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from activebroker.core.errors import AccessDenied
 from activebroker.core.names import member_of
-from activebroker.core.timeouts import HEARTBEAT, SUSPICION_LEAD
+from activebroker.core.timeouts import HEARTBEAT, LOST_AFTER, SUSPICION_LEAD
 from activebroker.node.context import Context
 from activebroker.node.effects import Knock
 from activebroker.node.links.peers import Peers
@@ -26,8 +30,10 @@ from activebroker.protocol.frame import Frame
 from activebroker.protocol.members import ended
 from activebroker.protocol.messages import Expelled, PeerSuspected
 
+log = logging.getLogger(__name__)
 # Seconds of a timer's delay that are no stall, so that a node that is always late finds the dead.
 ORDINARY_DELAY = 0.5
+KNOCK_LEAD = 1.0  # seconds that a knock takes to find that an actor's machine is gone
 
 
 class FailureDetector:
@@ -36,6 +42,8 @@ class FailureDetector:
     def __init__(self, context: Context, peers: Peers) -> None:
         self.orphaned = ""  # why there is no directory any more
         self.barred: AccessDenied | None = None  # a peer has said that its token has ended
+        # At the directory's node: whether an actor's filters may hold the GIL for so many seconds.
+        self.allows_native_call: Callable[[str, float], bool] | None = None
         self._context = context
         self._peers = peers
         self._has_directory = context.here == context.directory
@@ -59,8 +67,18 @@ class FailureDetector:
         Each peer is judged after the loss of the one before, which may have been the directory.
         """
         for peer in self._peers.silent(self._context.now, self._has_directory):
-            if not self._accuse(peer):
+            if not (self._spares(peer) or self._accuse(peer)):
                 yield peer
+
+    def _spares(self, peer: str) -> bool:
+        now, allows = self._context.now, self.allows_native_call
+        silence = self._peers.actor_silence(peer, now)
+        if not (silence and allows and allows(peer, silence - LOST_AFTER)):
+            return False
+        if (link := self._peers.links[peer]).accused_at < link.heard_at:
+            link.accused_at = now
+            log.warning("actor %r is silent; waiting, since its filter may hold the GIL", peer)
+        return True
 
     def suspects(self) -> list[str]:
         """The peers that are about to be declared dead."""
@@ -73,13 +91,17 @@ class FailureDetector:
         return -math.inf if self._expelled else link.received_at if link else self._context.now
 
     def knock(self) -> None:
-        """At the directory's node, look for the brokers that should have been heard by now. Only
-        for brokers: other processes may listen at addresses that cannot be reached from here."""
-        context = self._context
-        for name, member in self._peers.members.items() if self._has_directory else ():
-            address = member.address if member.is_broker and name != context.here else None
-            if address and not member.is_distant and self._peers.is_quiet(name, context.now):
-                context.effects.append(Knock(name, address))
+        """At the directory's node, look for the brokers that should have been heard by now. Other
+        processes may listen at addresses that cannot be reached from here, so look for an actor
+        only when it is about to be spared."""
+        context, peers = self._context, self._peers
+        for name, member in peers.members.items() if self._has_directory else ():
+            if member.pool:
+                is_due = peers.actor_silence(name, context.now) > LOST_AFTER - KNOCK_LEAD
+            else:
+                is_due = member.is_broker and peers.is_quiet(name, context.now)
+            if is_due and member.address and not member.is_distant and name != context.here:
+                context.effects.append(Knock(name, member.address))
 
     def expelled(self, frame: Frame) -> str | None:
         """A frame says that the fabric has declared this process dead. Returns the peer that is

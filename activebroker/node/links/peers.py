@@ -241,6 +241,14 @@ class Peers:
         link = self.links.get(peer)
         return link is not None and (link.hung_up or now - link.heard_at > QUIET_AFTER)
 
+    def actor_silence(self, peer: str, now: float) -> float:
+        """Seconds since a quiet actor was heard, which may be in a native call; 0 for any other
+        peer, and for an actor at which the directory cannot knock."""
+        member = self.members.get(peer)
+        if member is None or not member.pool or member.is_distant or not self.is_quiet(peer, now):
+            return 0.0
+        return now - self.links[peer].heard_at
+
     def is_overdue(self, peer: str, now: float) -> bool:
         """`is_quiet`, with allowance for a longer heartbeat and a slow link."""
         link = self.links.get(peer)

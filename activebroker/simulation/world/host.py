@@ -27,6 +27,7 @@ from activebroker.node.inputs import (
     FrameArrived,
     InletOpened,
     Input,
+    PeerAbsent,
     RecordsRead,
     RequestMade,
     SharedConsumed,
@@ -522,6 +523,12 @@ class Host:
         assert self.disk is not None
         self.disk.store(effect, self.workers.store.blocks, self.node.blobs, self.post)
 
+    def _knock(self, effect: fx.Knock) -> None:
+        """Only a dead actor is found so. Other hosts are found by their silence."""
+        peer = self.world.hosts[effect.peer]
+        if peer.member.pool and not peer.alive:
+            self.post(PeerAbsent(effect.peer))
+
     def _forget_peer(self, effect: fx.ForgetPeer) -> None:
         self.world.network.forget(self.name, effect.peer)
 
@@ -600,6 +607,6 @@ _PERFORM: dict[type, Callable[[Host, Any], None]] = {
     fx.LeaveFabric: lambda host, effect: host.world.leave(host),
     fx.LaunchActors: lambda host, effect: None,  # a supervisor starts the actors here
     fx.ForgetPeer: Host._forget_peer,
-    fx.Knock: lambda host, effect: None,  # who is cut off here is found by its silence
+    fx.Knock: Host._knock,
     fx.Depart: Host._depart,
 }
