@@ -25,6 +25,7 @@ Hashes = npt.NDArray[np.uint64]
 _BASE, _MIX, _ALL = 0x100000001B3, 0x9E3779B97F4A7C15, 2**64 - 1
 _OTHER = 0x5BD1E995  # of None, NaN, and all that is neither a number nor a string
 _LONGEST = 256  # bytes of a string that count, from its end
+_SHORT = 12  # bytes of a row, with its offset
 
 
 def hashes_of(batch: Batch, fields: Sequence[str]) -> Hashes:
@@ -37,10 +38,20 @@ def hashes_of_keys(columns: Iterable[Sequence[Any]]) -> Hashes:
     return _combined(map(_of_values, columns))
 
 
+def hash_of_key(values: Iterable[Any]) -> int:
+    """The same for one key, given as the value of each field."""
+    found = 0
+    for value in values:
+        found = (found ^ _of_value(value)) * _MIX & _ALL
+        found = (found ^ found >> 29) * _MIX & _ALL
+    return found >> 32
+
+
 def is_hashable(type: EventType, fields: Sequence[str]) -> bool:
     """Whether the fields hold JSON values, strings or numbers, which every process reads alike."""
     paths = [find_path(type, name) for name in fields]
-    return bool(paths) and not type.untyped and all(_is_plain(type, each) for each in paths)
+    has_fields = type.is_dict or not type.untyped
+    return bool(paths) and has_fields and all(_is_plain(type, each) for each in paths)
 
 
 def _is_plain(type: EventType, path: FieldPath | None) -> bool:
@@ -66,31 +77,64 @@ def _of_field(batch: Batch, path: FieldPath | None) -> Hashes:
     if (parsed := path.json_field(batch)) is not None:
         if parsed.irregular is None and parsed.unreadable is None and parsed.missing is None:
             return _of_column(parsed.values)
-    elif path.field and path.is_column and not path.is_wide and kind_of(path.field) != "json":
+    elif path.is_column and not path.is_wide and _holds_values(path.field):
         return _of_column(path.column(batch.columns))
     return _of_values(path.values(batch))
 
 
+def _holds_values(field: pa.Field | None) -> bool:
+    return field is not None and kind_of(field) != "json"
+
+
 def _of_column(column: pa.Array) -> Hashes:
     kind = column.type
+    if not len(column):  # it may have no buffers
+        return np.empty(0, np.uint64)
     if pa.types.is_dictionary(kind):
         return _of_column(column.dictionary_decode())
     if pa.types.is_string(kind) or pa.types.is_binary(kind):
-        found = _of_strings(column)
-    elif pa.types.is_integer(kind) or pa.types.is_boolean(kind):
-        whole = column.fill_null(pa.scalar(0).cast(kind)) if column.null_count else column
-        found = whole.to_numpy(zero_copy_only=False).astype(np.uint64)
+        if column.nbytes > _SHORT * len(column):  # Arrow finds the distinct ones in less time
+            coded = column.dictionary_encode(null_encoding="encode")
+            found = _of_strings(coded.dictionary)[_numbers(coded.indices, "<i4", len(column))]
+        else:
+            found = _of_strings(column)
+    elif pa.types.is_float64(kind):
+        found = _of_floats(_numbers(column, "<f8", len(column)))
+    elif pa.types.is_boolean(kind):
+        found = _bits(column, 1).astype(np.uint64)
+    elif pa.types.is_integer(kind):
+        dtype = f"<{'i' if pa.types.is_signed_integer(kind) else 'u'}{kind.byte_width}"
+        found = _numbers(column, dtype, len(column)).astype(np.uint64)
     else:
         return _of_values(column.to_pylist())
     if column.null_count:
-        found[column.is_null().to_numpy(zero_copy_only=False)] = _OTHER
+        found[_bits(column, 0) == 0] = _OTHER
+    return found
+
+
+def _numbers(column: pa.Array, dtype: str, count: int) -> npt.NDArray[Any]:
+    """From the buffer of values or offsets, since `to_numpy` imports pandas."""
+    return np.frombuffer(column.buffers()[1], dtype, column.offset + count)[column.offset :]
+
+
+def _bits(column: pa.Array, buffer: int) -> npt.NDArray[np.uint8]:
+    octets, end = np.frombuffer(column.buffers()[buffer], np.uint8), column.offset + len(column)
+    return np.unpackbits(octets, count=end, bitorder="little")[column.offset :]
+
+
+def _of_floats(floats: npt.NDArray[np.float64]) -> Hashes:
+    found = floats.view(np.uint64).copy()
+    with np.errstate(invalid="ignore"):  # of a signalling NaN
+        is_small = np.abs(floats) < 2.0**63
+        whole = np.flatnonzero(is_small & (np.floor(floats) == floats))
+    found[whole] = floats[whole].astype(np.int64).view(np.uint64)
+    found[~is_small] = _of_values(floats[~is_small].tolist())
     return found
 
 
 def _of_strings(column: pa.Array) -> Hashes:
     """A polynomial of the bytes, with one pass over the rows for each position from the end."""
-    _, offsets, data = column.buffers()
-    bounds = np.frombuffer(offsets, np.int32)[column.offset : column.offset + len(column) + 1]
+    bounds, data = _numbers(column, "<i4", len(column) + 1), column.buffers()[2]
     ends, lengths = bounds[1:], np.diff(bounds)
     found, shortest = lengths.astype(np.uint64), int(lengths.min(initial=_LONGEST))
     text, power = np.frombuffer(data or b"", np.uint8), 1

@@ -1,7 +1,8 @@
 """The key group of a key.
 
-Stored states are by group, so this function must never change. Equal keys have the same group in
-every process, which Python's `hash` does not promise.
+Stored states are by group, so these functions must never change. Equal keys have the same group in
+every process, which Python's `hash` does not promise. A channel keeps the function that it began
+with: see `Part.column_hash`.
 """
 
 from __future__ import annotations
@@ -18,11 +19,36 @@ from uuid import UUID
 import numpy as np
 
 from activebroker.core.errors import InvalidFilter
+from activebroker.filters.partitioned.column_hash import hash_of_key
 
 
 def group_of(key: Any, groups: int) -> int:
     """Raises InvalidFilter for a key of a class whose equality is not known here."""
     return int.from_bytes(_digest(key), "big") % groups
+
+
+def column_group_of(key: Any, groups: int) -> int:
+    """The group that `hashes_of` gives a key in columns. It takes all keys that `group_of` does,
+    since another parent or version may have an equal key in a field that is not `is_hashable`."""
+    return hash_of_key(map(_plain, key if isinstance(key, tuple) else (key,))) % groups
+
+
+def _plain(value: Any) -> Any:
+    """An equal value that a column can hold; if there is none, a digest."""
+    match value:
+        case str() | int() | float() | bytes() | None:
+            return value
+        case np.generic() if not isinstance(plain := value.item(), np.generic):
+            return _plain(plain)
+        case Decimal() if not value.is_finite():
+            return float(value)
+        case Decimal() | Fraction():
+            above, below = value.as_integer_ratio()
+            if below == 1:
+                return above
+            if abs(above) < 2**53 and (above / below).as_integer_ratio() == (above, below):
+                return above / below
+    return int.from_bytes(_digest(value), "big")
 
 
 def _digest(key: Any) -> bytes:
