@@ -167,6 +167,13 @@ class TypeAnnounced(Message, frozen=True):
     type: TypeDescription
 
 
+class Work(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The events that a key group has filtered since it last returned credit, and their time."""
+
+    events: Count = 0
+    microseconds: Count = 0
+
+
 class CreditReturned(Message, frozen=True):
     """Inlet to outlet: the flow may send `nbytes` more, best in batches of `batch_bytes`."""
 
@@ -174,6 +181,7 @@ class CreditReturned(Message, frozen=True):
     outlet: int
     nbytes: int
     batch_bytes: Count = 0  # 0: as before
+    work: Work | None = None  # it sizes a partitioner's rounds, instead of `batch_bytes`
 
 
 class Acknowledged(Message, frozen=True, gc=False):

@@ -22,6 +22,7 @@ OLDEST_PROTOCOL = 29  # that of the release before
 FIRST_PROTOCOL = 29  # earlier ones agree on no version, and store none
 SHARDS = 30  # from which sources and steps may be divided
 STATE_STORE = 30  # from which states may have runs, output may be a block, and blocks may be files
+COLUMN_HASH = 30  # from which a partitioner may hash keys on columns
 
 
 class Added(NamedTuple):
@@ -91,6 +92,9 @@ ADDITIONS: dict[str, Added] = {
     "Committed.interrupted": Added(30, ignorable=True),
     "Entry.blobs": Added(30, ignorable=True),  # only brokers of one release share a log
     "Snapshot.blobs": Added(30, ignorable=True),
+    "CreditReturned.work": Added(30, ignorable=True),
+    "Work": Added(30, ignorable=True),
+    "Part.column_hash": Added(COLUMN_HASH),
     "FetchBlobs": Added(30),
     "BlobsSent": Added(30),
     "Shard": Added(30, ignorable=True),

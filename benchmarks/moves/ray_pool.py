@@ -1,7 +1,7 @@
 """A filter at a RayPlace: its rate with one actor and with four, its answer to a step in the load,
-and a model beside Ray Data's `map_batches` on the same cluster. Run it with
+a model beside Ray Data's `map_batches` on the same cluster, and the cost of key groups. Run it with
 
-    uv run python -m benchmarks.moves.ray_pool [rate] [step] [model]
+    uv run python -m benchmarks.moves.ray_pool [rate] [step] [model] [groups]
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from itertools import pairwise
 from typing import Any
 
 import numpy as np
+import psutil
 import pyarrow as pa
 import ray
 from sklearn.ensemble import GradientBoostingClassifier
@@ -44,6 +45,14 @@ class Waiting(ab.KeyedFilter):
 
     def enqueue(self, event: ab.Event) -> None:
         time.sleep(0.01)
+        super().enqueue(event)
+
+
+class Counted(ab.KeyedFilter):
+    key, count = "card", 0
+
+    def enqueue(self, event: ab.Event) -> None:
+        self.count += 1
         super().enqueue(event)
 
 
@@ -133,8 +142,41 @@ def model(fabric: RayFabric) -> None:
     print(f"model: {ours:,.0f} events/s; Ray Data {theirs:,.0f}; ratio {ours / theirs:.2f}")
 
 
+def cpu_seconds() -> float:
+    """Of this process and those of the cluster."""
+    own = psutil.Process()
+    return sum(sum(each.cpu_times()[:2]) for each in (own, *own.children(recursive=True)))
+
+
+def groups(fabric: RayFabric) -> None:
+    """The CPU time of a filter that only counts, on one actor without and with 100 key groups."""
+    loads = (  # the last waits for each batch's output, so that rounds cannot grow
+        ("warm-up", 30_000, 10_000, False),
+        ("a backlog in batches of 10,000", 300_000, 10_000, False),
+        ("a backlog in batches of 10", 50_000, 10, False),
+        ("one batch of 10 at a time", 500, 10, True),
+    )
+    for count in (None, 100):
+        source = fabric.channel(f"groups-{count}", Payment)
+        derived = source.derive(Counted, at=RayPlace(1), groups=count)
+        with derived.subscribe() as events, source.supplier() as supplier:
+            batches = events.batches()
+            for name, total, size, waits in loads:
+                rows = [Payment(n % 10_000, 1.0, 1.0) for n in range(total)]
+                seen, began = 0, cpu_seconds()
+                for first in range(0, total, size):
+                    supplier.publish_batch(rows[first : first + size])
+                    while seen < first + size - (0 if waits else 100_000):
+                        seen += len(next(batches))
+                while seen < total:
+                    seen += len(next(batches))
+                micros = (cpu_seconds() - began) / total * 1e6
+                print(f"{count or 'no'} key groups, {name}: {micros:,.1f} µs per event")
+        source.close()
+
+
 def main() -> None:
-    parts = {each.__name__: each for each in (rate, step, model)}
+    parts = {each.__name__: each for each in (rate, step, model, groups)}
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("parts", nargs="*", help=", ".join(parts))
     chosen = parser.parse_args().parts or parts

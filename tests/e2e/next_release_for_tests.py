@@ -17,7 +17,7 @@ EDITS = {
             f'ADDITIONS["CreditReturned.hint"] = Added({PROTOCOL}, ignorable=True)\ndef beyond(',
         ),
     ],
-    "protocol/flows.py": [("# 0: as before\n", "\n    hint: int = 7\n")],
+    "protocol/flows.py": [("instead of `batch_bytes`\n", "\n    hint: int = 7\n")],
     "protocol/orders.py": [
         ("    answer = NodeStatus\n", '    text: str = ""\n    answer = NodeStatus\n')
     ],

@@ -32,6 +32,7 @@ from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, SinkRole
 from activebroker.protocol.specs import UNPLACED, Partitioning, Replay
+from activebroker.protocol.versions import COLUMN_HASH
 
 Namer = Callable[[str], str]  # gives a name that no channel and no other step has
 
@@ -44,9 +45,16 @@ class Input(NamedTuple):
 
 
 def plan_for(
-    graph: Graph, body: Derive, name: str, inputs: Mapping[str, Input], right: str, durable: bool
+    graph: Graph,
+    body: Derive,
+    name: str,
+    inputs: Mapping[str, Input],
+    right: str,
+    durable: bool,
+    protocol: int,
 ) -> Plan:
-    """The plan of the new channel `name`. `inputs` are by parent."""
+    """The plan of the new channel `name`. `inputs` are by parent. The fabric and the places that
+    the request names all speak `protocol`."""
     taken = {name}
 
     def named(wanted: str) -> str:
@@ -66,7 +74,9 @@ def plan_for(
     plan = [Step(name, role, (parent.name,), body.at, body.envelope.output, definition)]
     if body.partitioning is not None:
         at = _place_of_partitioner(body, parent, durable)
-        plan[:1] = _on_key_groups(plan[0], body.partitioning, at, named)
+        # A supplier of the protocol before may come at any time.
+        column_hash = protocol >= COLUMN_HASH and at != SUPPLIER
+        plan[:1] = _on_key_groups(plan[0], body.partitioning, at, named, column_hash)
     if body.partial is not None:
         stem = name.removesuffix(f".{body.envelope.name}")  # see `default_name`
         first = named(stem if stem != name and is_partial(stem) else f"{name}.{PARTIAL}")
@@ -83,14 +93,18 @@ def default_name(graph: Graph, body: Derive, parent: str) -> str:
     return free_name(graph, f"{above}.{body.envelope.name}")
 
 
-def _on_key_groups(step: Step, wanted: Partitioning, at: str, named: Namer) -> Plan:
+def _on_key_groups(
+    step: Step, wanted: Partitioning, at: str, named: Namer, column_hash: bool
+) -> Plan:
     part = Part(MERGER, step.name, wanted.groups, wanted.ordered)
 
     def hidden(name: str, part: Part, at: str) -> Step:
         name = named(f"{step.name}/{name}")
         return replace(step, name=name, role=PartRole(part), at=at, type=describe(PARCEL))
 
-    first = hidden(PARTITIONER, structs.replace(part, role=PARTITIONER), at)
+    first = hidden(
+        PARTITIONER, structs.replace(part, role=PARTITIONER, column_hash=column_hash), at
+    )
     groups = [
         _fed_by([first], hidden(str(n), structs.replace(part, role=KEY_GROUP, number=n), broker))
         for n, broker in zip(range(wanted.groups), cycle(wanted.brokers))

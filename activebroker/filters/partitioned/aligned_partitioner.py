@@ -176,7 +176,7 @@ class OperatorCutter(RoundCutter):
 
     def __init__(self, runner: OperatorPartitioner, supplier: str) -> None:
         super().__init__(runner, supplier)
-        self._groups = Groups(runner.part.groups)
+        self._groups = Groups(runner.part)
         self._published = 0
 
     def _parcels(self, common: Parcel, released: Released | None, result: RunResult) -> Parcels:
@@ -215,6 +215,8 @@ class OperatorCutter(RoundCutter):
             self._groups.clear()
         operator = operator_of(self._runner.payload)
         fields, function = operator.key_fields(parent), key_function_of(operator, parent)
+        if not function and (hashed := self._groups.of_columns(batch, fields)) is not None:
+            return hashed
         examples, codes = (
             (batch, np.arange(len(batch))) if function else distinct_keys(batch, fields)
         )

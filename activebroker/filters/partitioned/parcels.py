@@ -36,9 +36,11 @@ from activebroker.filters.event_time.progress import is_progress
 from predicate_extract.algebra.projection import Projection
 
 LAST = 2**63 - 1
+PARCEL_EVENTS = 512  # on average at most: a key group takes a parcel whole
 Round = tuple[int, int, int]  # a stream, an offset in it, and a number; they rise in a stream
 Tie = tuple[int | float, ...]
 _MARK = "\x1e"
+_ABSENT = msgspec.Raw()
 
 
 @dataclass(frozen=True)
@@ -110,6 +112,24 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     watermark: int | float | None = None  # of an operator, after the round
 
 
+class Extent(msgspec.Struct, frozen=True, gc=False):
+    """The fields of a parcel that tell how much work it is."""
+
+    places: bytes = b""
+    count: int = 0
+    pieces: msgspec.Raw = _ABSENT
+    newest: msgspec.Raw = _ABSENT
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it has no events, and no time that could make a timer due."""
+        return not (self.pieces or self.newest)
+
+    @property
+    def events(self) -> int:
+        return len(self.places) // 4
+
+
 class Ticks(NamedTuple):
     """The events of a round that advance its event time. Timers run with their headers."""
 
@@ -171,6 +191,17 @@ def parcels_in(batch: Batch) -> Iterator[tuple[int, Parcel]]:
     return zip(groups, map(_decoder.decode, data), strict=True)
 
 
+def extents_in(batch: Batch) -> list[Extent]:
+    """Empty unless the batch has sound parcels. The key group's run reports damaged ones."""
+    if batch.type.fingerprint != PARCEL.fingerprint:
+        return []
+    data = batch.lists[3] if isinstance(batch, SmallBatch) else batch.columns[3].to_pylist()
+    try:
+        return list(map(_extents.decode, data))
+    except (*decoding.UNDECODABLE, TypeError):
+        return []
+
+
 def events_in(batch: Batch, types: TypeRegistry) -> list[Batch]:
     """The events in a key group's input. Replayed dead letters come without a parcel."""
     if batch.type.fingerprint != PARCEL.fingerprint:
@@ -204,6 +235,7 @@ def group_and_supplier(stream: str) -> tuple[int | None, str]:
 
 
 _encoder, _decoder = msgspec.msgpack.Encoder(), decoding.decoder(Parcel)
+_extents = decoding.decoder(Extent)
 
 
 @lru_cache(maxsize=256)

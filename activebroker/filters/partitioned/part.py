@@ -26,6 +26,7 @@ class Part(msgspec.Struct, frozen=True):
     groups: int
     ordered: bool = True
     number: int = 0  # of a key group
+    column_hash: bool = False  # of a partitioner: which hash of `key_hash.py` it uses
 
 
 class PartRunner(FilterRunner):

@@ -25,9 +25,9 @@ from activebroker.events.batch import concat
 from activebroker.events.small_batch import Ints
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.partitioned.backlog import Backlog, Source
-from activebroker.filters.partitioned.parcels import Parcel, as_batch
+from activebroker.filters.partitioned.parcels import PARCEL_EVENTS, Parcel, as_batch
 from activebroker.filters.partitioned.part import Items
-from activebroker.filters.partitioned.splitter import PARCEL_EVENTS, Assigned, Splitter
+from activebroker.filters.partitioned.splitter import Assigned, Splitter
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
 from activebroker.filters.runners.runner import FilterRunner

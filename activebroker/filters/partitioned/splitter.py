@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate, chain, pairwise
@@ -22,7 +23,8 @@ from activebroker.events.small_batch import FEW, Ints, SmallBatch
 from activebroker.filters.event_time.unit_check import UnitCheck
 from activebroker.filters.key_selector import PLAIN_KEYS, Keys, key_fields
 from activebroker.filters.keyed import KeyedFilter, watermark_of
-from activebroker.filters.partitioned.key_hash import group_of
+from activebroker.filters.partitioned.column_hash import hashes_of, is_hashable
+from activebroker.filters.partitioned.key_hash import column_group_of, group_of
 from activebroker.filters.partitioned.parcels import (
     Parcel,
     Piece,
@@ -31,7 +33,7 @@ from activebroker.filters.partitioned.parcels import (
     packed_places,
     pieces_of,
 )
-from activebroker.filters.partitioned.part import PartRunner
+from activebroker.filters.partitioned.part import Part, PartRunner
 from activebroker.filters.runners.join_runner import Parents
 from activebroker.filters.runners.results import RunResult
 from activebroker.filters.shipping.partitioning import needs_ticks
@@ -39,7 +41,6 @@ from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.transforms.transform import BatchTransform
 
-PARCEL_EVENTS = 512  # on average at most: a key group takes a parcel whole
 REMEMBERED_KEYS = 100_000
 MANY = 256  # rows, from which it pays to find their distinct keys first
 # A parcel is padded to this fraction of an equal share. Else a stalled group with few events would
@@ -71,18 +72,26 @@ class Share(NamedTuple):
 class Groups(dict[Any, int]):
     """The groups of recent keys."""
 
-    def __init__(self, count: int) -> None:
-        self._count = count
+    def __init__(self, part: Part) -> None:
+        self._part, self._group_of = part, column_group_of if part.column_hash else group_of
 
     def __missing__(self, key: Any) -> int:
-        group = self[key] = group_of(key, self._count)
+        group = self[key] = self._group_of(key, self._part.groups)
         return group
+
+    def of_columns(self, batch: Batch, fields: Sequence[str]) -> Ints | None:
+        """The group of each row, if it pays to hash the columns, and each row has a key."""
+        if not (self._part.column_hash and len(batch) >= MANY and is_hashable(batch.type, fields)):
+            return None
+        if _raw_columns(batch, fields) is None:
+            return None
+        return (hashes_of(batch, fields) % np.uint64(self._part.groups)).astype(np.int64)
 
 
 def shares_of(batches: Sequence[Batch], groups: Sequence[Ints], count: int) -> Iterator[Share]:
     """The share of each of `count` key groups. An event whose group is `count` is in none."""
-    parts: list[list[Batch]] = [[] for _ in range(count)]
-    rows: list[list[Ints]] = [[np.empty(0, np.int64)] for _ in range(count)]
+    parts: defaultdict[int, list[Batch]] = defaultdict(list)
+    rows: defaultdict[int, list[Ints]] = defaultdict(list)
     start = 0
     for batch, its in zip(batches, groups, strict=True):
         order = np.argsort(its.astype(np.uint16), kind="stable")  # a radix sort
@@ -93,9 +102,13 @@ def shares_of(batches: Sequence[Batch], groups: Sequence[Ints], count: int) -> I
             rows[group].append(taken[group] + start)
         start += len(batch)
     least = sum(batch.nbytes for batch in batches) // (SKEW * count)
-    for pieces, own in zip(map(pieces_of, parts), rows, strict=True):
-        padding = bytes(max(0, least - sum(len(piece.data) for piece in pieces)))
-        yield Share(pieces, np.concatenate(own), padding)
+    empty = Share((), np.empty(0, np.int64), bytes(least))
+    for group in range(count):
+        if pieces := pieces_of(parts[group]) if group in parts else ():
+            padding = bytes(max(0, least - sum(len(piece.data) for piece in pieces)))
+            yield Share(pieces, np.concatenate(rows[group]), padding)
+        else:
+            yield empty
 
 
 def distinct_keys(batch: Batch, fields: Sequence[str]) -> tuple[Batch, Ints]:
@@ -185,7 +198,7 @@ class Splitter(PartRunner):
         known, refusals = self._groups, {}
         for key in set(keys).difference(known):
             try:
-                known[key] = group_of(key, self.part.groups)
+                known.__missing__(key)
             except InvalidFilter as error:
                 refusals[key] = error
         if refusals:
@@ -207,6 +220,8 @@ class Splitter(PartRunner):
         fields = key_fields(cls)
         if not fields or cls.moves_clock():
             return None
+        if (groups := self._groups.of_columns(batch, fields)) is not None:
+            return groups
         examples, codes = distinct_keys(batch, fields)
         if (columns := key_columns(examples, fields)) is None:
             return None
@@ -236,10 +251,9 @@ class Splitter(PartRunner):
         batches, groups = [each.batch for each in assigned], [each.groups for each in assigned]
         parcels = []
         for pieces, rows, padding in shares_of(batches, groups, self.part.groups):
-            own, seen = places[rows], b""
+            at, seen = packed_places(places[rows]) if pieces else b"", b""
             if newest:
                 seen = pickle.dumps([*map(newest.__getitem__, rows.tolist()), newest[-1]], 5)
-            at = packed_places(own)
             parcels.append(replace(common, pieces=pieces, places=at, newest=seen, padding=padding))
         return list(enumerate(parcels))
 
@@ -258,7 +272,7 @@ class Splitter(PartRunner):
 
     @cached_property
     def _groups(self) -> Groups:
-        return Groups(self.part.groups)
+        return Groups(self.part)
 
     def reconfigure(self, payload: Payload, envelope: Envelope) -> None:
         super().reconfigure(payload, envelope)

@@ -375,8 +375,8 @@ class Outlets:
             self._rewind(body.outlet, body.flow, body.since)
         elif (outlet := self._touched(body.outlet)) is not None:
             match body:
-                case CreditReturned(flow, _, nbytes, batch_bytes):
-                    outlet.return_credit(flow, nbytes, batch_bytes)
+                case CreditReturned(flow, _, nbytes, batch_bytes, work):
+                    outlet.return_credit(flow, nbytes, batch_bytes, work)
                 case FlowShared(flow, _, joins, nbytes):
                     outlet.share(flow, joins, nbytes)
                 case WatermarksWanted(flow):

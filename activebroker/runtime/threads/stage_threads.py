@@ -15,16 +15,16 @@ from msgspec.structs import replace
 from activebroker.core.errors import TEXT, ActiveBrokerError
 from activebroker.core.pandas_import import warm_up
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
-from activebroker.events import JSON, TypeRegistry
+from activebroker.events import JSON, Batch, TypeRegistry
 from activebroker.filters import Envelope, Payload, load
-from activebroker.filters.partitioned.parcels import first_time
+from activebroker.filters.partitioned.parcels import extents_in, first_time
 from activebroker.filters.partitioned.part import KEY_GROUP
 from activebroker.filters.shipping.package_versions import differences
 from activebroker.filters.shipping.signed_envelope import signer
 from activebroker.node.effects import ReadAhead, RunStage
 from activebroker.node.execution.block_store import Store, StoreWork
 from activebroker.node.execution.checkpoint_files import CheckpointFiles
-from activebroker.node.execution.executor import Executor, MakeRunner, Work
+from activebroker.node.execution.executor import Answer, Executor, MakeRunner, Work
 from activebroker.node.execution.jobs import Job
 from activebroker.node.execution.supervisor import Died, Supervisor
 from activebroker.node.execution.table_guard import CarryOut, guarded
@@ -37,6 +37,7 @@ from activebroker.protocol.roles import (
     PartRole,
     SinkRole,
 )
+from activebroker.protocol.specs import NOWHERE, Offset
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.records.turns import turn
 from activebroker.runtime.connectors.sink_target import opens_at_once
@@ -95,6 +96,7 @@ class StageThreads:
         carry_out = guarded(executor.carry_out, spec, self._store, self._key)
         worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post)
         is_group = isinstance(spec.role, PartRole) and spec.role.part.role == KEY_GROUP
+        worker.is_local_group = is_group and seat is None and spec.engine == "python"
         if self._key_groups is not None and is_group and spec.envelope and not spec.envelope.calls:
             worker.key_groups, worker.strand.waits = self._key_groups, True
             self._key_groups.stages.add(spec.id)
@@ -146,9 +148,12 @@ class StageThreads:
     def do(self, work: Work) -> None:
         """Queue a piece of work of a stage."""
         if (worker := self._stages.get(work.stage)) is not None:
+            if worker.answers_at_once(work):
+                return
             envelope = worker.executor.spec.envelope
             calls = envelope is not None and envelope.calls is not None
             worker.strand.waits = calls or worker.uses_store or worker.key_groups is not None
+            worker.queued += 1
             worker.strand.do(lambda: worker.carry_out(work))
 
     def store(self, work: StoreWork) -> None:
@@ -228,17 +233,18 @@ class _KeyGroups:
         self.stages: set[int] = set()
         self._lock = threading.Lock()
         self._is_taken = False
-        self._waiting: list[tuple[float, int, threading.Lock]] = []
+        self._waiting: list[tuple[float, Offset, int, threading.Lock]] = []
 
     @contextmanager
     def turn(self, work: RunStage) -> Iterator[None]:
         """The group with the oldest round goes first, since the merger waits for that."""
         gate, published = threading.Lock(), first_time(work.items) or 0.0
+        offset = work.spans[0][1] if work.spans else NOWHERE  # the rounds of a batch have one time
         gate.acquire()
         with self._lock:
             waits, self._is_taken = self._is_taken, True
             if waits:
-                heappush(self._waiting, (published, work.stage, gate))
+                heappush(self._waiting, (published, offset, work.stage, gate))
         if waits:
             gate.acquire()
         try:
@@ -247,7 +253,7 @@ class _KeyGroups:
             with self._lock:
                 self._is_taken = bool(self._waiting)
                 if self._waiting:
-                    heappop(self._waiting)[2].release()
+                    heappop(self._waiting)[-1].release()
 
 
 class _StageStrand:
@@ -263,6 +269,8 @@ class _StageStrand:
         self.executor, self._carry_out = executor, carry_out
         self.seat = seat
         self.key_groups: _KeyGroups | None = None
+        self.is_local_group = False  # a key group whose filter is in this process
+        self.queued = self._finished = 0  # pieces of work; each count has one thread that writes
         self.strand = POOL.strand()
         role = executor.spec.role
         self.strand.waits = self.uses_store = isinstance(role, LogRole) and role.log.in_store
@@ -279,13 +287,34 @@ class _StageStrand:
         envelope = spec.envelope if isinstance(spec.role, FilterRole) else None
         return envelope is not None and envelope.on_columns
 
+    def answers_at_once(self, work: Work) -> bool:
+        """Answer blank parcels in the caller's thread, if the strand is idle. They run none of the
+        filter's code, and to wake the strand would cost more than they do."""
+        if not (self.is_local_group and isinstance(work, RunStage) and work.spans):
+            return False
+        envelope = self.executor.spec.envelope
+        if envelope is None or envelope.calls or envelope.batches or envelope.shares or work.pins:
+            return False
+        if self.queued != self._finished or not all(map(_is_blank, work.items)):
+            return False
+        self._answer(*self._timed(work))
+        return True
+
     def carry_out(self, work: Work) -> None:
         groups = self.key_groups
         on_columns = isinstance(work, RunStage) and self._runs_json_columns(work)
         with groups.turn(work) if groups and isinstance(work, RunStage) else turn(on_columns):
-            begin, began_at = self._clock(), time.monotonic()
-            answers = self._carry_out(work)
-            took, seconds = self._clock() - begin, time.monotonic() - began_at
+            timed = self._timed(work)
+        self._answer(*timed)
+        self._finished += 1
+
+    def _timed(self, work: Work) -> tuple[list[Answer], float, float]:
+        begin, began_at = self._clock(), time.monotonic()
+        answers = self._carry_out(work)
+        return answers, self._clock() - begin, time.monotonic() - began_at
+
+    def _answer(self, answers: list[Answer], took: float, seconds: float) -> None:
+        groups = self.key_groups
         self._cpu_seconds += took
         for answer in answers:
             if isinstance(answer, WorkDone):
@@ -298,6 +327,11 @@ class _StageStrand:
             elif isinstance(answer, KeysMigrated):
                 answer = replace(answer, seconds=seconds)
             self._post(answer)
+
+
+def _is_blank(item: Batch | str) -> bool:
+    extents = [] if isinstance(item, str) else extents_in(item)
+    return bool(extents) and all(each.is_blank for each in extents)
 
 
 def _prepare(executor: Executor | Supervisor) -> None:

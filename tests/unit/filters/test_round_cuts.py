@@ -5,12 +5,13 @@ from dataclasses import dataclass
 from functools import cache
 from itertools import pairwise
 
+import msgspec
 import pytest
 
 from activebroker.events import EventType, TypeRegistry, encode
 from activebroker.filters import FIFOFilter, FilterSpec, KeyedFilter, analyse, load, pack
 from activebroker.filters.event_time.alignment import Facts
-from activebroker.filters.partitioned.key_hash import group_of
+from activebroker.filters.partitioned.key_hash import column_group_of, group_of
 from activebroker.filters.partitioned.parcels import batches_of, parcels_in, places_of
 from activebroker.filters.partitioned.part import PARTITIONER, Part
 from activebroker.filters.partitioned.runners import part_runner
@@ -61,13 +62,15 @@ def packed(kind):
 class Place:
     """A partitioner that is restored from its snapshot before each run."""
 
-    def __init__(self, kind):
+    def __init__(self, kind, column_hash=False):
+        self.part = Part(PARTITIONER, "out", GROUPS, column_hash=column_hash)
+        self.group_of = column_group_of if column_hash else group_of
         self.kind, self.state, self.pending = kind, {}, []
         self.rounds, self.cuts, self.failed = [], [], []
         self.run(None, Facts(opened={"A": 1, "B": 1}))
 
     def run(self, batch, facts):
-        runner = part_runner(*packed(self.kind), Part(PARTITIONER, "out", GROUPS))
+        runner = part_runner(*packed(self.kind), self.part)
         runner.restore(self.state)
         items = [] if batch is None else [batch]
         spans = [(each.supplier, (1, each.last_seq + 1)) for each in items]
@@ -87,7 +90,7 @@ class Place:
             events = [event for batch in batches for event in batch.events()]
             for place, event in zip(places_of(parcel).tolist(), events, strict=True):
                 key = event.content.line, event.content.city
-                assert self.kind == "rows" or group == group_of(key, GROUPS)
+                assert self.kind == "rows" or group == self.group_of(key, GROUPS)
                 found.append((event.supplier, event.seq, group, place))
         return sorted(found)
 
@@ -152,3 +155,18 @@ def test_the_keys_of_a_large_batch_go_to_their_groups(kind):
     for name in "AB":
         place.run(calls(name, 600), Facts())
     assert sum(map(len, place.rounds)) > 1100
+
+
+@pytest.mark.parametrize("kind", ["keyed", "window"])
+@pytest.mark.parametrize("count", [60, 600])
+@pytest.mark.parametrize("column_hash", [False, True])
+def test_a_channel_has_one_hash_for_batches_of_any_size(kind, count, column_hash):
+    place = Place(kind, column_hash)
+    place.run(calls("A", count), Facts())
+    place.run(calls("B", count), Facts())
+    assert sum(map(len, place.rounds)) > count
+
+
+def test_a_part_that_was_stored_without_a_hash_keeps_the_first():
+    stored = msgspec.msgpack.encode({"role": PARTITIONER, "whole": "out", "groups": GROUPS})
+    assert not msgspec.msgpack.decode(stored, type=Part).column_hash

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from activebroker.core.limits import FIRST_CREDIT_BYTES, FLOW_CREDIT_BYTES, MAX_RETAINED_BYTES
 from activebroker.matching import Chunk
 from activebroker.matching.chunk import cut
+from activebroker.node.dataplane.flow.round_pace import RoundPace
 from activebroker.node.dataplane.flow.subscribers import (
     Item,
     OutFlow,
@@ -27,7 +28,7 @@ from activebroker.node.dataplane.flow.subscribers import (
     feeds_stage,
 )
 from activebroker.node.dataplane.flow.window import STEPS
-from activebroker.protocol.flows import FlowEnded
+from activebroker.protocol.flows import FlowEnded, Work
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import FlowSpec, Offset
 
@@ -47,6 +48,7 @@ class FlowControl:
         self.congested: tuple[str, ...] = ()  # the nodes whose shared streams have no credit
         self.by_seq = by_seq  # offsets are sequence numbers
         self.room = math.inf  # bytes that the next batch should have at most
+        self.rounds: RoundPace | None = None  # of a partitioner
         self._carry = carry
         self._fitting = math.inf  # how often its flows have room for the batch that is emitted
         # Only these flows may wait for credit, and only these subscribers have too much retained.
@@ -104,12 +106,16 @@ class FlowControl:
             flow.reroute()
             self._send_waiting(flow)
 
-    def return_credit(self, flow_id: int, nbytes: int, batch_bytes: int = 0) -> None:
+    def return_credit(
+        self, flow_id: int, nbytes: int, batch_bytes: int = 0, work: Work | None = None
+    ) -> None:
         """Send what waited for this credit; see `CreditReturned`."""
         if (flow := self.flows.get(flow_id)) is None:
             return
+        if self.rounds is not None and batch_bytes:
+            self.rounds.note(flow.spec.subscriber, flow.spec.target, work)
         # What waits was cut for a quicker receiver: it would pause the producer for long.
-        has_slowed = 0 < STEPS * batch_bytes < flow.batch_bytes
+        has_slowed = work is None and 0 < STEPS * batch_bytes < flow.batch_bytes
         flow.paced, flow.batch_bytes = flow.credit <= 0, batch_bytes or flow.batch_bytes
         flow.credit += nbytes
         if flow.elastic and len(self.flows) == 1:  # no other subscriber can be slower
@@ -140,7 +146,7 @@ class FlowControl:
 
     def _measure_room(self, nbytes: int) -> None:
         """A batch of so many bytes has been emitted."""
-        self.room = min(self._fitting * nbytes, GROWTH * max(self.room, nbytes))
+        self.room = min(self._fitting * nbytes, GROWTH * float(max(self.room, nbytes)))
 
     def _forget_relieved(self) -> None:
         self._stalled = dict.fromkeys(filter(self._is_stalled, self._stalled))
@@ -174,7 +180,8 @@ class FlowControl:
             left = flow.credit - item.nbytes
             overdraft = room if self._feeds_only_beside(flow) else -(-room // STEPS)
             room = max(min(left, room) if flow.paced else left, overdraft)
-        self._fitting = min(self._fitting, room / max(1, item.nbytes))
+        if self.rounds is None or flow.spec.subscriber not in self.rounds.groups:
+            self._fitting = min(self._fitting, room / max(1, item.nbytes))
         if self._is_oversized(flow, item):
             flow.waiting.append(item)
             self._send_waiting(flow)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 
+from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.node.dataplane.flow.credit import advance, give_back
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.flow.window import STEPS
 from activebroker.node.dataplane.port import Port
+from activebroker.node.dataplane.stage.parcel_meter import ParcelMeter
 from activebroker.node.dataplane.stage.processor import Processor
 from activebroker.protocol.flows import CreditReturned
 
@@ -17,16 +20,34 @@ def return_credit(port: Port, stage: Processor) -> None:
     if stage.inbox.unpaid:
         stage.inbox.pay(port.context.now)
     flows, nbytes = stage.inbox.take_consumed()
-    for flow in flows:
-        give_back(port, flow, stage.window if flow.elastic else math.inf)
+    if (meter := stage.operator.meter) is not None:
+        _report_work(port, stage, meter, flows)
+    else:
+        for flow in flows:
+            give_back(port, flow, stage.window if flow.elastic else math.inf)
     widen(port, stage)
     if nbytes:
         advance(port, stage.inlet, nbytes)
 
 
+def _report_work(
+    port: Port, stage: Processor, meter: ParcelMeter, flows: Collection[InFlow]
+) -> None:
+    """Give a key group's credit back. A partitioner of protocol 29 reads only the bytes."""
+    work = None
+    for flow in flows:
+        by_time = min(stage.window, FLOW_CREDIT_BYTES)
+        if not flow.elastic:
+            give_back(port, flow)
+        elif (due := flow.take_credit(port.context.now, meter.window(by_time))) is not None:
+            work = work or meter.take(stage.senders)
+            batch_bytes = max(1, int(by_time) // STEPS)
+            port.tell(flow.source, CreditReturned(flow.id, flow.outlet, due[0], batch_bytes, work))
+
+
 def widen(port: Port, stage: Processor) -> None:
     """Raise the initial credit, which is too small for all async calls or for a step on columns."""
-    for flow in stage.calls.flows or _chained(port, stage):
+    for flow in () if stage.operator.meter else stage.calls.flows or _chained(port, stage):
         if flow.id in stage.inlet.flows and (credit := flow.widen(stage.window)):
             port.tell(
                 flow.source, CreditReturned(flow.id, flow.outlet, credit, flow.window // STEPS)

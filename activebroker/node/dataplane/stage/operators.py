@@ -23,6 +23,7 @@ from activebroker.filters.tables.reference import TableRef
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import supplier_of
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.round_pace import RoundPace
 from activebroker.node.dataplane.stage.batcher import Batcher
 from activebroker.node.dataplane.stage.call_window import CallWindow
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
@@ -35,8 +36,10 @@ from activebroker.node.dataplane.stage.pace import (
     FIRST_COLUMN_BYTES,
     GROWTH,
     WORK_BYTES,
+    WORK_SECONDS,
     Sizing,
 )
+from activebroker.node.dataplane.stage.parcel_meter import ParcelMeter
 from activebroker.node.dataplane.stage.piece import WorkPiece
 from activebroker.node.dataplane.stage.watermarks import RecordedOrder, TimeOrder
 from activebroker.protocol import roles
@@ -66,6 +69,7 @@ class StageOperator:
     batches: BatchLimits | None = None  # in which it takes its events
     prefix = ""  # that it puts before the names of its streams
     tables: tuple[TableRef, ...] = ()  # that it reads
+    meter: ParcelMeter | None = None  # of a key group whose events size the rounds
 
     # --- when its stage opens, or its filter changes --------------------------------------------
 
@@ -293,6 +297,7 @@ class PartitionerOperator(FilterOperator):
     def on_open(
         self, checkpointer: Checkpointer, outlet: Outlet
     ) -> tuple[InputOrder, OutputPolicy]:
+        outlet.rounds = RoundPace(WORK_SECONDS, GROWTH)
         return InputOrder(), CutCommit(checkpointer, outlet, self._cuts)
 
     def batcher(self, inbox: StageInbox) -> Batcher | None:
@@ -327,6 +332,8 @@ class KeyGroupOperator(FilterOperator):
         self.aligns, self.reorders, self.order = False, False, None
         self.prefix, self._groups = group_prefix(part.number), part.groups
         self.batches = None  # its rows are parcels
+        if not (self.calls or self.sizing.has_fixed_time):  # whose calls take several parcels
+            self.meter = ParcelMeter(part.groups)
 
     def begins(self, piece: WorkPiece) -> Offsets:
         """The number of rounds before this piece. Rounds that were lost with their supplier count

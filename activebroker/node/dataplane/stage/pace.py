@@ -38,12 +38,15 @@ class WorkPace:
         self._limit = float(first)  # bytes
         self._taken = self._made = 0.0  # bytes, of which each piece with output forgets half
         self._last = first // growth  # bytes of the last pieces
+        self._event_bytes = 1.0  # in the last piece
         self.sharers = 1
         self._silent = 0  # bytes taken since the last output
 
-    def limit(self, room: float) -> float:
-        """The bytes that the filter can take in time, and whose output fits into the `room`."""
+    def limit(self, room: float, events: float = math.inf) -> float:
+        """The bytes that the filter can take in time, and whose output fits into the `room`, of so
+        many `events` at most."""
         fitting = room * self._taken / self._made if self._made else math.inf
+        fitting = min(fitting, max(1.0, events) * self._event_bytes)
         # Only output renews the room. A window has none for long, after a burst that left no room.
         fitting = max(fitting, self._silent)
         cautious = max(room, self._growth * self._last)  # its next output may be more
@@ -56,6 +59,7 @@ class WorkPace:
         """The filter has `made` so many bytes of a piece. Stages that take turns share the time."""
         self.sharers = sharers
         self.is_known = True
+        self._event_bytes = taken / max(1, events)
         kept = 0.5 if made else 1.0
         self._taken, self._made = kept * (self._taken + taken), kept * (self._made + made)
         self._last = max(taken, self._last // 2)  # a piece is also small if little was waiting

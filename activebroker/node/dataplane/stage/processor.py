@@ -6,6 +6,7 @@ the scheduler says what may proceed. A stage takes nothing while its outlet is n
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain
 from typing import Literal
@@ -199,10 +200,21 @@ class Processor:
             return self.calls.nbytes
         if not (self.operator.exact or self._pace.is_known):
             return FIRST_CREDIT_BYTES
-        piece = self.outlet.room if self.operator.exact else self._pace.limit(self.outlet.room)
+        piece = self.outlet.room if self.operator.exact else self._limit
         piece = min(piece, self.operator.sizing.most)
         piece = piece if self.batcher is None else max(piece, self.batcher.least_bytes)
-        return STEPS * piece / max(1, min(len(self.inlet.flows), len(self.inbox)))
+        return STEPS * piece / self.senders
+
+    @property
+    def senders(self) -> int:
+        """About how many flows have events for it now."""
+        return max(1, min(len(self.inlet.flows), len(self.inbox)))
+
+    @property
+    def _limit(self) -> float:
+        """The bytes of its next piece of work."""
+        rounds = self.outlet.rounds
+        return self._pace.limit(self.outlet.room, math.inf if rounds is None else rounds.events)
 
     def validate(self) -> None:
         """Raise AssertionError if the stage's data do not fit its state."""
@@ -464,7 +476,7 @@ class Processor:
         """Take the next items that need the filter, up to a bound, as work for the driver. It is
         empty unless the stage `takes` items."""
         self.scheduler.enter(StageState.WORKING)  # first, so that the stage is `busy` throughout
-        piece, limit = self.piece, max(1, self.calls.nbytes or self._pace.limit(self.outlet.room))
+        piece, limit = self.piece, max(1, self.calls.nbytes or self._limit)
         limit = min(limit, self.operator.sizing.most)
         events = self.next_events if self.batcher is None else self.batcher.events_for(limit)
         ends = self.tables.begin_piece(self.operator.passes) if takes else self.operator.passes
@@ -475,7 +487,9 @@ class Processor:
             offer = self.operator.offer(self.calls, piece, waits)
         else:
             self._count(piece)
-            self.inbox.give_back_over(owed, seconds := self._pace.seconds_for(piece.nbytes))
+            # A key group's credit waits for the end of the run, whose time it reports.
+            seconds = math.inf if self.operator.meter else self._pace.seconds_for(piece.nbytes)
+            self.inbox.give_back_over(owed, seconds)
             if seconds < 2 * WORK_SECONDS:
                 self.inbox.pay_all()
         items = (
@@ -520,6 +534,8 @@ class Processor:
             self._pace.measure(
                 piece.events, piece.nbytes, sum(map(size_of, made)), seconds, sharers
             )
+        if self.operator.meter is not None:
+            self.operator.meter.measure(piece, seconds)
         for name, (stream, count) in self.operator.begins(piece).items():
             # The outlet has yet to count the output that is gathered for a commit.
             unsent = (each.batch for each in self.output.unsent if isinstance(each, Chunk))

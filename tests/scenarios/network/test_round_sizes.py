@@ -1,0 +1,128 @@
+"""A partitioner's rounds follow the events of its key groups, and its hash follows the protocol."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+from scene_for_tests import Scene
+
+from activebroker.filters import FilterSpec, KeyedFilter, analyse, pack
+from activebroker.filters.partitioned.parcels import extents_in
+from activebroker.filters.partitioned.partitioner import Partitioner
+from activebroker.node.dataplane.flow.back_pressure import FlowControl
+from activebroker.node.dataplane.stage.operators import KeyGroupOperator
+from activebroker.node.dataplane.stage.processor import Processor
+from activebroker.protocol.requests import Derive
+from activebroker.protocol.specs import Partitioning
+from activebroker.simulation.model.filters import ITEM, KEY
+
+GROUPS = 24
+
+
+class ByNumber(KeyedFilter):
+    key, shared = "n", False
+
+    def enqueue(self, event):
+        super().enqueue(event)
+
+
+class Shared(ByNumber):
+    shared = True
+
+
+def derive(scene, filter=ByNumber, groups=GROUPS):
+    spec = FilterSpec.of(filter).partitioned()
+    request = Derive("x", "y", pack(spec, ITEM, analyse(spec, ITEM), key=KEY), "atlanta", "west")
+    scene.ask("west", replace(request, partitioning=Partitioning(("atlanta",), groups)))
+    return scene.supplier("east", "A"), scene.subscribe("west", "y")
+
+
+@pytest.fixture
+def rounds(monkeypatch):
+    """The events of each round."""
+    sizes, send = [], Partitioner._send
+
+    def counted(self, cut, assigned, places, result):
+        sizes.append(len(places))
+        send(self, cut, assigned, places, result)
+
+    monkeypatch.setattr(Partitioner, "_send", counted)
+    return sizes
+
+
+def on_one_actor(monkeypatch, for_event):
+    """Key groups take turns, and a parcel costs 3 ms and the time of its events."""
+    done = Processor.done
+
+    def timed(self, result, cpu_seconds=0.0, seconds=0.0, sharers=1):
+        if isinstance(self.operator, KeyGroupOperator):
+            batches = (each.batch for each in self.piece.items if hasattr(each, "batch"))
+            extents = [each for batch in batches for each in extents_in(batch)]
+            seconds, sharers = sum(0.003 + for_event * each.events for each in extents), 100
+        done(self, result, cpu_seconds, seconds, sharers)
+
+    monkeypatch.setattr(Processor, "done", timed)
+
+
+def work_off(count, until=lambda: False):
+    scene = Scene()
+    source, sink = derive(scene)
+    source.publish(*[0] * count)
+    scene.net.run_until(lambda: until() or sum(map(len, sink.intake.batches)) == count)
+    return sink
+
+
+def test_a_backlog_makes_rounds_larger(monkeypatch, rounds):
+    on_one_actor(monkeypatch, 1e-5)
+    sink = work_off(3000, until=lambda: len(rounds) > 40)
+    assert sink.traces == list(map(str, range(3000)))
+
+
+def test_the_rounds_of_a_slow_filter_stay_short(monkeypatch, rounds):
+    on_one_actor(monkeypatch, 0.05)
+    work_off(150)
+    assert 0.25 <= max(rounds) * 0.05 < 0.5
+
+
+def test_few_rounds_are_in_flight_while_a_key_group_is_busy(monkeypatch, rounds):
+    scene = Scene()
+    source, sink = derive(scene, groups=2)
+    source.publish(*[0] * 200)
+    scene.net.run_for(5)
+    rounds.clear()
+    with monkeypatch.context() as busy:
+        may_run = Processor._may_run
+        busy.setattr(
+            Processor,
+            "_may_run",
+            lambda self: not isinstance(self.operator, KeyGroupOperator) and may_run(self),
+        )
+        for _ in range(60):
+            source.publish(0, 0, 0, 0)
+            scene.net.run_for(0.2)
+    scene.finish(sink)
+    assert len(sink.traces) == 440 and len(rounds) < 20
+
+
+def test_key_groups_of_protocol_29_pace_by_bytes(monkeypatch, rounds):
+    give = FlowControl.return_credit
+    monkeypatch.setattr(FlowControl, "return_credit", lambda self, *a: give(self, *a[:3]))
+    assert work_off(300).traces == list(map(str, range(300))) and max(rounds) > 1
+
+
+@pytest.mark.parametrize(
+    ("filter", "older", "expected"),
+    [(Shared, "", True), (Shared, "fabric", False), (Shared, "west", False), (ByNumber, "", False)],
+    ids=["at a broker", "not finalised", "an older program", "at the suppliers"],
+)
+def test_keys_are_hashed_on_columns_only_where_all_can(filter, older, expected):
+    scene = Scene()
+    if older == "fabric":
+        scene.directory.context.protocol = 29
+    elif older:
+        scene.directory.members[older] = replace(scene.directory.members[older], protocols=(29, 29))
+    source, sink = derive(scene, filter, groups=2)
+    assert scene.derived("y/partitioner").role.part.column_hash is expected
+    source.publish(0, 1, 2)
+    scene.finish(sink)
+    assert sink.traces == ["0", "1", "2"]
