@@ -162,7 +162,7 @@ class Division:
         if is_whole:
             return BEGAN_WHOLE
         key = exchanges[0].key
-        for other in self._outsiders(recorded, key):
+        for other in self._outsiders(recorded, key) if recorded.packed else ():
             # A later sink or log reads the union, so that the shards keep their states.
             if running is None or other.kind == "filter":
                 return f"{other.name!r} needs the whole order"

@@ -97,6 +97,7 @@ class StageThreads:
         worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post)
         is_group = isinstance(spec.role, PartRole) and spec.role.part.role == KEY_GROUP
         worker.is_local_group = is_group and seat is None and spec.engine == "python"
+        is_group |= spec.input.shard is not None and isinstance(spec.role, FilterRole)
         if self._key_groups is not None and is_group and spec.envelope and not spec.envelope.calls:
             worker.key_groups, worker.strand.waits = self._key_groups, True
             self._key_groups.stages.add(spec.id)
@@ -226,8 +227,8 @@ class StageThreads:
 
 
 class _KeyGroups:
-    """The key groups of an actor. Each has a thread, so that its snapshots need not wait, but only
-    one runs the filter at a time: the actor has reserved what one instance needs."""
+    """The key groups and shards of an actor. Each has a thread, so that its snapshots need not
+    wait, but only one runs a filter at a time: the actor has reserved what one instance needs."""
 
     def __init__(self) -> None:
         self.stages: set[int] = set()
