@@ -77,7 +77,7 @@ class Job:
 JOBS = {
     "window": Job(1_200_000, lambda payments: payments.map(with_fee).derive(window())),
     "total": Job(480_000, lambda payments: payments.map(with_fee).derive(RunningTotal)),
-    "wait": Job(4_800, lambda payments: payments.map(after_a_wait)),
+    "wait": Job(4_800, lambda payments: payments.map(after_a_wait, stateless=True)),
 }
 
 

@@ -42,7 +42,7 @@ def pipeline(server, topic, out, revision):
         payments = fabric.channel("payments", ab.Json)
         payments.add_source(f"kafka://{server}/{topic}", name="in", group=topic)
         sums = {"n": Count(), "score": Sum("score"), "revision": Max("revision")}
-        windows = payments.map(scored, name="scored").derive(
+        windows = payments.map(scored, name="scored", stateless=True).derive(
             Aggregate(Tumbling(200), key="card", time="at", **sums), name="windows"
         )
         windows.add_sink(f"kafka://{server}/{out}", key="card", name="out")

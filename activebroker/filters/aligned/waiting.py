@@ -29,6 +29,7 @@ from activebroker.filters.state.blocks import BLOCK_BYTES, FETCHING, WRITING
 
 IN_MEMORY = 4 << 20  # bytes; they are a part of each snapshot
 RELEASED = 4 << 20  # bytes at a time
+OVERLAPPING = 32  # times as many may be unpacked for that
 OVERHEAD = 1 << 10  # bytes that a run counts for besides its rows
 
 LATE, TIMELESS, AHEAD = 1, 2, 3
@@ -119,7 +120,7 @@ class Waiting:
         runs: list[Run] = []
         room = RELEASED
         while self._heap and self.first < before:
-            if room <= 0 and not whole:
+            if room <= 0 and not whole and (room := _more_room(runs, self.first[0])) <= 0:
                 before = self.first
                 break
             _, each = heapq.heappop(self._heap)
@@ -260,6 +261,14 @@ class Waiting:
         self.suppliers[supplier] += nbytes
         if not self.suppliers[supplier]:
             del self.suppliers[supplier]
+
+
+def _more_room(runs: list[Run], key: Time) -> int:
+    """The further bytes to take if little of these runs is before a key. Suppliers' runs overlap in
+    time, so a cut among the first runs of all would release almost nothing."""
+    taken = sum(run.nbytes for run in runs)
+    early = sum(run.nbytes * int(np.searchsorted(run.keys, key)) // len(run.keys) for run in runs)
+    return 0 if 2 * early >= RELEASED or taken >= OVERLAPPING * RELEASED else taken // 4 + 1
 
 
 def in_key_order(runs: list[Run]) -> Iterator[Run]:

@@ -6,6 +6,7 @@ from functools import cache
 from itertools import accumulate
 from pathlib import Path
 
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -301,3 +302,16 @@ def test_a_subclass_may_have_a_watermark_of_its_own():
 def test_options_that_cannot_work_are_refused(options, words):
     with pytest.raises(InvalidFilter, match=words):
         run_filter(variant(Once, watermark=ab.Watermark(**options)), hits(1))
+
+
+def test_a_backlog_of_many_suppliers_is_released_in_large_parts(monkeypatch):
+    """Their runs overlap in time, and together are more than one release takes."""
+    monkeypatch.setattr(waiting, "RELEASED", 10_000)
+    room = waiting.Waiting({}, None, np.int64)
+    for number in range(24):
+        room.add(waiting.Run(f"p{number}", number, np.arange(number, 24_000, 24)))
+    parts = []
+    while room:
+        parts.append(np.concatenate([run.keys for run in room.take((24_000, "", 0))]))
+    assert len(parts) <= 24
+    assert np.concatenate(list(map(np.sort, parts))).tolist() == list(range(24_000))
