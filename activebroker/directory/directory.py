@@ -487,7 +487,7 @@ class Directory:
             case Move():
                 return self._moves.move(body)
             case Spread():
-                return spread(self.context, self._moves, self._sources, body)
+                return spread(self.context, self._moves, body)
             case Offload():
                 return self._moves.offload(body)
             case Relieve():

@@ -1,4 +1,4 @@
-"""Pools: the actors that a fabric starts for one filter or relay. See docs/internals/pools.md."""
+"""Pools: the actors that a fabric starts for a `RayPlace`. See docs/internals/pools.md."""
 
 from __future__ import annotations
 

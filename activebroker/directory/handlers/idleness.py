@@ -13,7 +13,8 @@ from activebroker.core.names import LONGEST_NAME
 from activebroker.core.timeouts import REVIEW_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.engine.changes import Attempt, Calls, Change, Together
 from activebroker.directory.engine.context import Context
-from activebroker.directory.handlers.sources import Source, Sources
+from activebroker.directory.engine.source_runs import Source
+from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.logs.histories import answers_to
 from activebroker.directory.model.channels import Derived, Made, Root
 from activebroker.directory.model.roles import Log

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import cycle, islice
 from typing import Any, Protocol
@@ -25,6 +24,7 @@ from activebroker.directory.engine import announcements, failure_reports, gaps, 
 from activebroker.directory.engine.changes import Calls, Change
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.request_queue import gather
+from activebroker.directory.engine.source_runs import Run, Source
 from activebroker.directory.engine.supplier_notices import announce, upstream
 from activebroker.directory.model.change_events import updates_warning
 from activebroker.directory.model.channels import Derived, Root
@@ -54,54 +54,6 @@ from activebroker.protocol.specs import NOWHERE, Member, Offsets
 from activebroker.protocol.status import Activity, combined
 
 log = logging.getLogger(__name__)
-
-
-@dataclass(slots=True, eq=False)
-class Run:
-    """A reader of a source, at a process."""
-
-    id: int
-    member: Member
-    number: int = 0
-    partitions: set[str] | None = None  # that it has opened; see `ListPartitions`
-    is_listing: bool = False  # it waits for those of other readers
-    outcome: Activity | None = None  # once it has finished
-    stopping: bool = False
-    commit: tuple[int, int] = (0, 0)  # the number of its last commit, and the answer
-    held: tuple[CommitSource, Done] | None = None  # a commit that waits for a closed sink
-
-
-@dataclass(slots=True, eq=False)
-class Source:
-    channel: Root
-    stored: StoredSource
-    holder: Member | None = None  # of a local source: the process that has added it, and is there
-    # The readers that were started together. Without one of them, the others are stopped too.
-    runs: list[Run] = field(default_factory=list)
-    started: list[Member] = field(default_factory=list)  # their places
-    removed: bool = False
-    away_since: float = -math.inf  # when its holder went, while it has not finished
-
-    @property
-    def name(self) -> str:
-        return self.stored.spec.name
-
-    @property
-    def reading(self) -> list[Run]:
-        return [each for each in self.runs if each.outcome is None]
-
-    @property
-    def is_void(self) -> bool:
-        """Whether its readers have read events that a sink has given up."""
-        return any(each.id <= self.channel.void_runs for each in self.runs)
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether all its readers are there."""
-        return len(self.runs) == len(self.started)
-
-    def run_of(self, id: int) -> Run | None:
-        return next((each for each in self.reading if each.id == id), None)
 
 
 class PoolKeeper(Protocol):

@@ -15,13 +15,13 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from typing import Protocol
 
 from activebroker.core.errors import ActiveBrokerError, Cause, ProtocolError
 from activebroker.core.timeouts import CHANGE_TIMEOUT
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
-from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
 from activebroker.directory.model.graph import origins
 from activebroker.directory.model.names import central_brokers
@@ -35,6 +35,14 @@ log = logging.getLogger(__name__)
 
 RETRY = 30.0  # seconds after a move to the readers has failed
 GATHERED = "It changes at one place, and then returns to the readers."
+
+
+class Sources(Protocol):
+    """See the class of this name in `handlers/sources.py`."""
+
+    def divided_roots(self) -> list[Root]: ...
+
+    def has_committed(self, root: Root, upto: Offsets) -> bool: ...
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ from activebroker.core.timeouts import LAUNCHER_TIMEOUT, UNUSED_POOL_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.polls import poll
 from activebroker.directory.engine.request_queue import gather
-from activebroker.directory.handlers.sources import Source
+from activebroker.directory.engine.source_runs import Source
 from activebroker.directory.model.channels import Derived, Made
 from activebroker.directory.model.graph import origins
 from activebroker.directory.model.names import channel_named, supplier_named

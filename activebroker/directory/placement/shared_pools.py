@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
-from activebroker.directory.handlers.sources import Source, Sources
+from activebroker.directory.engine.source_runs import Source
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.pools import Pool, pool_with
@@ -25,7 +25,7 @@ def steps_in(context: Context, pool: Pool) -> list[Derived]:
     return [e for e in own if not (e.closed or e.stopped or e.outer or e.at == SUPPLIER)]
 
 
-def spread(context: Context, moves: Moves, sources: Sources, body: Spread) -> Change[None]:
+def spread(context: Context, moves: Moves, body: Spread) -> Change[None]:
     """The readers follow at once, and the steps one by one. Raises as a move does."""
     if (pool := context.pools.get(body.pool)) is None:
         return
@@ -33,7 +33,6 @@ def spread(context: Context, moves: Moves, sources: Sources, body: Spread) -> Ch
     if places := context.places_in(pool):
         move = Move(body.pool, places[0], context.me, body.patience)
         yield from moves.relocate(among(steps_in(context, pool), places), move)
-    sources.review()
 
 
 def shared_load(

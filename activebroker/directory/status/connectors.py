@@ -12,7 +12,8 @@ from activebroker.core.errors import ActiveBrokerError, UnknownConnector, sugges
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.source_holds import awaits_sink
-from activebroker.directory.handlers.sources import Run, Source, Sources
+from activebroker.directory.engine.source_runs import Run, Source
+from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.roles import Sink
 from activebroker.directory.recovery.stopped_filters import stopped_below

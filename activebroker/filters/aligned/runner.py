@@ -36,7 +36,6 @@ from activebroker.filters.event_time.progress import is_progress, time_in
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.timescale import Time, TimeScale
 from activebroker.filters.event_time.unit_check import UnitCheck
-from activebroker.filters.partitioned.shard import Shard
 from activebroker.filters.runners.join_runner import Parents
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
@@ -120,7 +119,8 @@ class AlignedRunner(FilterRunner):
         )
         self.table: MutableMapping[str, bytes] = {}
         self.select: Select = lambda envelope, batch: None
-        self.shard: Shard | None = None  # the rows of other shards only advance its time
+        # Of a shard. The rows of other shards only advance its time.
+        self.own_rows: Callable[[Batch], Ints | None] = lambda batch: None
         self.parents = Parents(payload)
         self._envelope = envelope
         self._lanes: dict[str, Lane] = {}
@@ -221,7 +221,7 @@ class AlignedRunner(FilterRunner):
                     known = times if valid is None else times[valid]
                     self._units.see(known, self.timing.fields[parent], parent)
                 wanted = self.select(self._envelope, item)
-                if self.shard is not None and (own := self.shard.rows(batch)) is not None:
+                if (own := self.own_rows(batch)) is not None:
                     wanted = own if wanted is None else np.intersect1d(wanted, own)
                 if (overtaken := aligner.add(name, batch, times, valid, wanted)) is not None:
                     result.note_gap(Cause.SWITCHED, batch.supplier, overtaken.seqs.tolist())

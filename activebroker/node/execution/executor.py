@@ -207,7 +207,8 @@ class Executor:
             if isinstance(self._runner, AlignedRunner):
                 self._runner.table = self._store.blocks
                 self._runner.select = partial(_wanted, SetIndex())
-                self._runner.shard = self.spec.input.shard
+                if (shard := self.spec.input.shard) is not None:
+                    self._runner.own_rows = shard.rows
             elif isinstance(self._runner, RowGroup) and envelope.alignment is not None:
                 select = partial(_wanted, SetIndex())
                 self._runner.selection = SelectionCheck(payload, envelope, select)
