@@ -286,6 +286,9 @@ class Node(Components):
         if self.throttle.spools:
             self.throttle.adjust()
             self._settle()
+        if self.outlets.read_ahead.outlets:
+            self.outlets.read_ahead.adjust()
+            self._settle()
         while self.carrier.arrived:
             self._frame_arrived(*self.carrier.arrived.popleft(), is_copy=True)
             self._settle()

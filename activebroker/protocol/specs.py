@@ -268,6 +268,7 @@ class FlowSpec(msgspec.Struct, frozen=True):
     thins_after: Offsets = {}
     shard: Shard | None = None  # the subscriber is one, and needs only its own rows
     rereads: bool = False  # it may come from a stage at a reader: see `placement/at_readers.py`
+    elastic: bool = False  # it feeds such a step while that is away, and has to leave no backlog
 
 
 class SavedOutput(msgspec.Struct, frozen=True, array_like=True):

@@ -100,6 +100,7 @@ ADDITIONS: dict[str, Added] = {
     "Shard": Added(30, ignorable=True),
     "Exchange": Added(30, ignorable=True),
     "FlowSpec.shard": Added(30, ignorable=True),
+    "FlowSpec.elastic": Added(30, ignorable=True),
     "FlowSpec.rereads": Added(30, ignorable=True),
     "FlowOpened.rereads": Added(30, ignorable=True),  # such a subscription is refused
     "InputSpec.shard": Added(30),

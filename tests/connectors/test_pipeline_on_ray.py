@@ -25,17 +25,17 @@ from ray_deploy import Placement, RayFabric, RayPlace
 from ray_deploy.local_cluster import local_nodes
 
 pytestmark = [pytest.mark.ray, pytest.mark.slow, pytest.mark.timeout(620)]
-LOW, HIGH = 20, 280  # events a second; an actor takes 100
+LOW, HIGH = 6, 50  # events a second; an actor takes 25
 PATIENCE = 150
 
 
 def payment(n):
-    return {"card": f"card-{n * 7919 % 41}", "at": n, "cents": n % 97}
+    return {"card": f"card-{n * 7919 % 17}", "at": n, "cents": n % 97}
 
 
 def pipeline(server, topic, out, revision):
     def scored(each):
-        time.sleep(0.01)  # a model, on hardware of its own
+        time.sleep(0.04)  # a model, on hardware of its own
         return each | {"score": 2 * each["cents"], "revision": revision}
 
     def shop(fabric):
@@ -43,7 +43,7 @@ def pipeline(server, topic, out, revision):
         payments.add_source(f"kafka://{server}/{topic}", name="in", group=topic)
         sums = {"n": Count(), "score": Sum("score"), "revision": Max("revision")}
         windows = payments.map(scored, name="scored", stateless=True).derive(
-            Aggregate(Tumbling(200), key="card", time="at", **sums), name="windows"
+            Aggregate(Tumbling(50), key="card", time="at", **sums), name="windows"
         )
         windows.add_sink(f"kafka://{server}/{out}", key="card", name="out")
 
@@ -98,7 +98,7 @@ def play(kafka):
             return len(pool["actors"]) == count and all(e == {*pool["actors"]} for e in used)
 
         def has_caught_up():
-            return kafka.lag(topic, topic, load.partitions) < 4 * load.rate
+            return kafka.lag(topic, topic, load.partitions) < 5 * load.rate
 
         place = RayPlace(actors=(1, 4), idle=10)
         assert not fabric.apply(pipeline(kafka.plain, topic, out, 1), at=place).serial
@@ -126,8 +126,8 @@ def play(kafka):
         load.join()
 
         sums = defaultdict(list)
-        for each in map(payment, range((load.count - 13) // 200 * 200)):
-            sums[each["card"], each["at"] // 200 * 200].append(2 * each["cents"])
+        for each in map(payment, range((load.count - 13) // 50 * 50)):
+            sums[each["card"], each["at"] // 50 * 50].append(2 * each["cents"])
         wait(lambda: len(kafka.messages(out, 4)) >= len(sums), "all windows are written")
         assert not (fabric.connector("out").gaps() or list(fabric.channel("windows").errors))
     got = [json.loads(each.value()) for each in kafka.messages(out, 4)]
@@ -136,7 +136,7 @@ def play(kafka):
     )
     by_card = sorted(got, key=lambda each: each["card"])
     assert by_card == sorted(got, key=lambda each: (each["card"], each["start"]))
-    assert all(each["revision"] == 1 for each in got if each["end"] < before - 4 * HIGH)
+    assert all(each["revision"] == 1 for each in got if each["end"] < before - 10 * HIGH)
     assert all(each["revision"] == 2 for each in got if each["start"] > after)
 
 

@@ -7,7 +7,7 @@ from functools import reduce
 
 from activebroker.core.names import member_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet, Relay
-from activebroker.directory.model.parts import Outlet
+from activebroker.directory.model.parts import SUPPLIER, Outlet
 from activebroker.directory.model.roles import Keeper, Log, Partitioner, Sink
 from activebroker.filters.partitioned.shard import Shard
 from activebroker.protocol.history import SpoolAnswer
@@ -89,12 +89,17 @@ class Flow:
             thins_after=_watermarks_begin(self.channel, self.inlet, self.outlet.supplier),
             shard=_selected_for(made) if isinstance(made, Derived) else None,
             rereads=self.rereads,
+            elastic=self.outlet.source and self.inlet.recovers and _belongs_at_readers(made),
         )
 
     @property
     def rereads(self) -> bool:
         """Whether a stage at another reader may send its events again."""
         return isinstance(self.channel, Derived) and self.channel.suits_readers
+
+
+def _belongs_at_readers(made: object) -> bool:
+    return isinstance(made, Derived) and made.suits_readers and made.placement.asked == SUPPLIER
 
 
 def _selected_for(made: Derived) -> Shard | None:

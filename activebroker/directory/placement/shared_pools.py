@@ -30,6 +30,7 @@ def spread(context: Context, moves: Moves, body: Spread) -> Change[None]:
     if (pool := context.pools.get(body.pool)) is None:
         return
     pool.assigned = body.actors
+    context.set_timer(("sources", ""), 0.0)
     if places := context.places_in(pool):
         move = Move(body.pool, places[0], context.me, body.patience)
         yield from moves.relocate(among(steps_in(context, pool), places), move)
@@ -64,6 +65,9 @@ def shared_load(
         if (activity := node.connectors.get(reader_id(source.stored.spec.id, run.number)))
     ]
     reading = combined(readers) if readers else None
+    is_restarting = len(readers) < sum(len(each.reading) for each in sources)
+    if is_restarting or any(each.state == "starting" for each in readers):
+        actors = {}  # their load says nothing now
     shares = [step.shard.count for step in steps if step.shard is not None]
     shares += [len(step.branches) for step in steps if isinstance(step, Merger)]
     shares += [(e.stored.readers and e.stored.readers.count) or pool.spec.most for e in sources]

@@ -16,6 +16,7 @@ from activebroker.io.kafka.cluster import Part
 
 FETCH_BYTES = 8 << 20  # of all partitions
 SHARES = 8  # of a fetch, by which a partition may be ahead
+FIRST_READ, LEAST_READ, READ_GROWTH = 32 << 10, 4 << 10, 16  # see `ReadSize`
 STUCK = 2.0  # seconds without a record, after which the others are not kept waiting
 GRACE = 0.5  # seconds in which a partition that keeps up is read as far as it was measured
 
@@ -70,6 +71,25 @@ class Pace:
                 (_, first), (time, second) = runs.popleft(), runs.popleft()
                 runs.appendleft((time, first + second))
         return self.paused - before, before - self.paused
+
+
+class ReadSize:
+    """Sizes a read so that its records are published within a second. A position is stored only
+    for a whole read, and a slow filter beside the reader would need minutes for `most` bytes."""
+
+    def __init__(self, most: int) -> None:
+        self._most, self._size = most, min(most, FIRST_READ)
+        self._last = 0, 0.0  # bytes, and when they were read
+
+    def note(self, nbytes: int, now: float) -> None:
+        self._last = nbytes, now
+
+    def next(self, now: float) -> int:
+        (nbytes, then), self._last = self._last, (0, now)
+        if nbytes >= self._size or (nbytes and now > then + 1):
+            in_a_second = nbytes / max(now - then, 1 / READ_GROWTH)
+            self._size = int(min(self._most, max(LEAST_READ, in_a_second)))
+        return self._size
 
 
 class Measurement:

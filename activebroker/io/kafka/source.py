@@ -20,7 +20,7 @@ from activebroker.io.connector import Context
 from activebroker.io.kafka.cluster import Cluster, NoTopic, Part, log
 from activebroker.io.kafka.group import Group
 from activebroker.io.kafka.messages import Format, Readability, Run
-from activebroker.io.kafka.pace import SHARES, Measurement, Pace, share_of
+from activebroker.io.kafka.pace import SHARES, Measurement, Pace, ReadSize, share_of
 from activebroker.io.kafka.selection import Selection
 from activebroker.io.kafka.settings import SourceOptions, options_of, selects
 from activebroker.io.source import (
@@ -72,6 +72,7 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
         self._held: list[Records] = []  # until a look for new partitions
         self._before_look: dict[str, int] = {}  # where partitions ended before the last look
         self._faults: set[Part] = set()  # partitions whose next offset is out of range
+        self._read_size = ReadSize(READ_BYTES)
         self._count = 1  # of messages to ask for, by their sizes
         self._deleted: dict[Part, bytes | None] = {}  # see `Run`
         self._readability: dict[str, Readability] = defaultdict(
@@ -288,10 +289,11 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
         consume: Callable[..., list[Any]] = self._consumer.consume
         runs: dict[Part, Run] = {}
         at_end: set[Part] = set()
-        messages, room = consume(self._count, 0) or consume(1, timeout), READ_BYTES
+        most = room = self._read_size.next(time.monotonic())
+        messages = consume(self._count, 0) or consume(1, timeout)
         while messages:
             size = sum(map(len, messages)) + OVERHEAD * len(messages)
-            self._count = max(1, min(AT_ONCE, READ_BYTES // 8 * len(messages) // size))
+            self._count = max(1, min(AT_ONCE, most // 8 * len(messages) // size))
             self._sort(messages, runs, at_end)
             messages.clear()
             if (room := room - size) > 0 and not self._faults:
@@ -306,7 +308,8 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
                 self._deleted[partition] = run.deleted
                 more = {"seqs": run.seqs, "times": run.times, "tombstones": run.tombstones}
                 read.append(self._records(partition, block, **more))
-        self._keep_pace(read, READ_BYTES - room, at_end)
+        self._keep_pace(read, most - room, at_end)
+        self._read_size.note(most - room, time.monotonic())
         return sorted(read, key=lambda each: each.times[0] if each.times else 0)
 
     def _keep_pace(self, read: list[Records], nbytes: int, at_end: set[Part]) -> None:

@@ -28,6 +28,7 @@ from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
 from activebroker.node.dataplane.flow.subscribers import Item, OutFlow
 from activebroker.node.dataplane.holds import Holds
 from activebroker.node.dataplane.plane import Arrival, Plane, SharedArrival
+from activebroker.node.dataplane.read_ahead import ReadAhead
 from activebroker.node.dataplane.stream_sender import Draft, StreamSender
 from activebroker.node.effects import (
     CancelTimer,
@@ -91,6 +92,7 @@ class Outlets:
         self.blocked_since: dict[int, float] = {}
         self._progressing: set[int] = set()  # outlets whose progress has a timer
         self.sets = SetIndexes(plane.context)
+        self.read_ahead = ReadAhead(plane)
         self.holds = Holds(plane)
         self.syncs = Syncs(plane)
         self.streams = StreamSender(plane, self._ship)
@@ -247,6 +249,8 @@ class Outlets:
             outlet.open(spec, retains, self._only_looks(spec))
             if spec.target == self._context.here and spec.inlet in self._plane.stages:
                 outlet.beside[spec.subscriber] = self._plane.stages[spec.inlet].outlet
+            if is_beside and outlet.supplier is not None and outlet.is_source:
+                self.read_ahead.outlets[outlet.id] = None
             if spec.target == UNPLACED:  # it is retained until the filter has a place
                 outlet.lost(UNPLACED)
             self._wait_if_blocked(outlet)  # too much may be retained now

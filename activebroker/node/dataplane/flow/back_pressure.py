@@ -142,7 +142,8 @@ class FlowControl:
     def is_elastic(self, spec: FlowSpec) -> bool:
         """A relay has its supplier's credit. With less, that supplier would fall behind the others
         at all subscribers while one filter has a backlog, and would hold their watermarks."""
-        return self.supplier is None and spec.supplier is None and feeds_stage(spec)
+        is_between_stages = self.supplier is None and spec.supplier is None and feeds_stage(spec)
+        return is_between_stages or spec.elastic
 
     def _measure_room(self, nbytes: int) -> None:
         """A batch of so many bytes has been emitted."""

@@ -52,6 +52,9 @@ class WorkPace:
         cautious = max(room, self._growth * self._last)  # its next output may be more
         return min(self._limit, fitting, cautious)
 
+    def bytes_in(self, seconds: float) -> float:
+        return max(1.0, seconds / self._for_byte) if self._for_byte > 0 else math.inf
+
     def seconds_for(self, nbytes: int) -> float:
         return (self._fixed + nbytes * self._for_byte) * self.sharers
 

@@ -193,6 +193,13 @@ class Processor:
         nbytes = sum(chunk.nbytes for chunk in self.inbox.chunks())
         return self._pace.seconds_for(nbytes) / self._pace.sharers if nbytes else 0.0
 
+    def room_for(self, seconds: float) -> float:
+        if self.operator.exact:
+            return math.inf
+        room = self._pace.bytes_in(seconds) if self._pace.is_known else FIRST_CREDIT_BYTES
+        room = room if self.batcher is None else max(room, 2 * self.batcher.least_bytes)
+        return 0 if sum(chunk.nbytes for chunk in self.inbox.chunks()) >= room else room
+
     @property
     def window(self) -> float:
         """The bytes that an elastic flow should hold for it: its share of a few pieces of work."""

@@ -466,6 +466,10 @@ class Stage:
     def status(self, counted: StageStatus) -> StageStatus:
         return status.with_backlog(counted, self.processor)
 
+    def room_for(self, seconds: float) -> float:
+        """The bytes that it takes in this time; 0 if so many wait already."""
+        return self.processor.room_for(seconds)
+
     @property
     def queued_events(self) -> int:
         return self.processor.inbox.events if self.processor.inbox else 0

@@ -1,0 +1,43 @@
+"""Keeps a reader from getting far ahead of the steps beside it.
+
+A flow's credit may be hours of work for a model. The reader commits, and can therefore hand its
+partitions over, only when those steps have worked off all that it has published.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.plane import Plane
+
+SECONDS = 1.0  # of work that may wait at a step
+BY_BACKLOG = ""  # in `Outlet.held`, instead of a channel
+
+
+class ReadAhead:
+    def __init__(self, plane: Plane) -> None:
+        self._plane = plane
+        self.outlets: dict[int, None] = {}  # of partitions with such steps
+
+    def adjust(self) -> None:
+        """Pause and resume the partitions, and size their next batches."""
+        rooms: dict[int, float] = {}  # by stage, which many partitions share
+        for id in list(self.outlets):
+            if (outlet := self._plane.outlets.get(id)) is None:
+                del self.outlets[id]
+                continue
+            room = min(self._rooms(outlet, rooms), default=math.inf)
+            outlet.room = min(outlet.room, room or outlet.room)
+            if (not room) != (BY_BACKLOG in outlet.held):
+                self._plane.touch(id)
+                if not outlet.held.pop(BY_BACKLOG, None):
+                    outlet.held[BY_BACKLOG] = "a step beside it has a backlog"
+
+    def _rooms(self, outlet: Outlet, known: dict[int, float]) -> Iterator[float]:
+        for below in outlet.beside.values():
+            if (stage := self._plane.stages.get(below.id)) and not stage.progress.recovers:
+                if below.id not in known:
+                    known[below.id] = min([stage.room_for(SECONDS), *self._rooms(below, known)])
+                yield known[below.id]
