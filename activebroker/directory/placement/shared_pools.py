@@ -11,6 +11,7 @@ from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.model.pools import Pool, pool_with
 from activebroker.directory.model.roles import KeyGroup, Merger, Sink
+from activebroker.directory.placement.at_readers import is_away
 from activebroker.directory.placement.moves import Moves
 from activebroker.directory.placement.rescaling import among
 from activebroker.protocol.pools import ActorLoad, SharedLoad
@@ -66,7 +67,8 @@ def shared_load(
     ]
     reading = combined(readers) if readers else None
     is_restarting = len(readers) < sum(len(each.reading) for each in sources)
-    if is_restarting or any(each.state == "starting" for each in readers):
+    is_restarting |= any(each.state == "starting" for each in readers)
+    if is_restarting or any(e.suits_readers and is_away(e) for e in context.graph.below(*roots)):
         actors = {}  # their load says nothing now
     shares = [step.shard.count for step in steps if step.shard is not None]
     shares += [len(step.branches) for step in steps if isinstance(step, Merger)]
