@@ -94,6 +94,9 @@ class Feature(StrEnum):
     # Faults that last
     LIVENESS = auto()  # a broker stays away, and the others have to do its work
     THREE_BROKERS = auto()  # exactly; all or none of them have a data directory
+    # Several places
+    READERS = auto()  # share the partitions of the source
+    SINK_SHARDS = auto()
 
 
 F = Feature
@@ -148,6 +151,8 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.PIPELINE: 0.2,
     F.LIVENESS: 0.12,
     F.THREE_BROKERS: 0.12,
+    F.READERS: 0.5,  # of the jobs that have a source anyway
+    F.SINK_SHARDS: 0.5,  # likewise, a sink
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),
@@ -172,7 +177,10 @@ NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.OBJECT_STORE: (F.LOG,),
     F.AUTO_OFFLOAD: (F.AT_SUPPLIER,),
     F.THREE_BROKERS: (F.LIVENESS, F.REPLICATION),
+    F.READERS: (F.SOURCE,),
+    F.SINK_SHARDS: (F.SINK,),
 }
+VARIANTS = F.OBJECT_STORE, F.READERS, F.SINK_SHARDS  # drawn only if the job has what they need
 # From here on, features have a random stream of their own: one more changes only the jobs with it.
 OWN_STREAM = list(Feature).index(F.MAP)
 # The table of combinations is about one request. Most refused pairs still fit into one job, at
@@ -221,7 +229,7 @@ def draw_features(
     drawn += [F.PREDICATE_SET] * (chances[F.RULES] < PROBABILITIES[F.RULES] / 2)
     features = with_needs(forced)
     for feature in drawn:
-        if feature is F.OBJECT_STORE and F.LOG not in features:
+        if feature in VARIANTS and not features.issuperset(NEEDS[feature]):
             continue
         more = with_needs([feature])
         if more.isdisjoint(barred) and are_allowed(features | more):

@@ -118,9 +118,12 @@ class Losses:
             has_partitioner = bool(link.groups) and link.kind not in SHARED and not options.data
             return has_partitioner or link.kind in self._chain.at_supplier
 
-        if own.root != LEFT or options.causal or options.partitions:
+        if own.root != LEFT or options.causal:
             return []
-        return list(takewhile(may_be, self._chain.links))
+        links = self._chain.links
+        if options.partitions:  # a source repeats what is lost beside its readers
+            links = self._chain.suit_readers if own.host else ()
+        return list(takewhile(may_be, links))
 
     def _secured(self, own: Publisher, reader: Reader | None) -> int:
         """How many events have surely left a publisher's process. A flush waits neither for the

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import lru_cache, partial
+from itertools import takewhile
 from typing import Any
 
 from msgspec.structs import replace
@@ -38,6 +39,7 @@ from activebroker.simulation.model.job import (
     LEFT,
     MEMBERS_HOST,
     OPERATORS,
+    REPEATABLE,
     RIGHT,
     Job,
     Link,
@@ -147,6 +149,16 @@ class Chain:
         names = [e for e in names if hosts[e].alive and not hosts[e].expelled] or names
         first, count = place % len(names), (2, 3, 1, 2)[place // 4 % 4]
         return (*names[first:], *names[:first])[: min(count, most)]
+
+    @property
+    def suit_readers(self) -> tuple[Link, ...]:
+        """The first links, as far as they may run beside the readers of a divided source."""
+
+        def suits(link: Link) -> bool:
+            is_plain = link.kind in REPEATABLE and not link.groups
+            return is_plain and code.packed(self.codes[link.kind]).envelope.is_repeatable
+
+        return tuple(takewhile(suits, self.links[: self.job.live])) if self.job.readers else ()
 
     def _place(self, link: Link, place: int, at_supplier: bool) -> tuple[str, ...]:
         if link.groups:
@@ -279,6 +291,7 @@ class Chain:
         if (link := pick(movable, step.object)) is None:
             return
         around = [Property.SOURCE] * bool(self._world.options.partitions)
+        around *= link not in self.suit_readers
         may = combine(Property.MOVE_TO_SUPPLIER, Property.AT_SUPPLIER, *around, *link.properties)
         if link.fails and self.job.kills:  # below another stage, that may be at the hub
             may &= link is self.links[0] and not self._world.options.causal

@@ -253,7 +253,7 @@ class Checker:
 
     def _lanes(self, reader: Reader, got: list[Row]) -> Iterator[tuple[list[Row], list[Row]]]:
         """The rows that came and that are due, for each sequence with a known order."""
-        is_ordered = self._is_ordered(reader.depth)
+        is_ordered = self._is_ordered(reader.depth) and not reader.by_key
 
         def lane(row: Row) -> Hashable:
             """A replayed letter follows later events."""

@@ -12,6 +12,7 @@ from activebroker.core.combinations import combine
 from activebroker.routing.policies import ROUTERS
 from activebroker.simulation.features import Feature, draw_features
 from activebroker.simulation.jobs.devices import with_devices
+from activebroker.simulation.jobs.division import with_division
 from activebroker.simulation.jobs.liveness import with_liveness
 from activebroker.simulation.jobs.pipelines import with_applies
 from activebroker.simulation.jobs.placements import with_placements
@@ -121,7 +122,7 @@ def draw_job(
         declining = tuple(name for name in SOURCE_NAMES if own.random() < 0.25)
         options = replace(options, set_cost=own.choice((0.001, 0.001, 0.4)), declining=declining)
     scenario = Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
-    scenario = with_devices(scenario, features)
+    scenario = with_devices(with_division(scenario, features), features)
     scenario = with_store(scenario) if F.OBJECT_STORE in features else scenario
     return with_liveness(with_applies(with_placements(scenario, features), features), features)
 

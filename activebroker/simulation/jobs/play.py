@@ -327,7 +327,7 @@ class Play:
         self._publishers.close_spools()
         while any(each.there and not each.intake.ended for each in self._users.consumers):
             yield LOOK
-        while self._job.sink and not self._readers.store.finished:
+        while self._job.sink and not all(each.finished for each in self._readers.stores):
             yield LOOK
         yield from self._table.close()
 
@@ -417,7 +417,9 @@ class Play:
             F.MEMBERS: any(each.name == MEMBER and each.rows for each in self._publishers.all),
             F.SOURCE: any(self._publishers.topic.committed.values()),
             F.CAUSAL: world.options.causal,
-            F.SINK: self._readers.store.batches,
+            F.SINK: self._readers.written,
+            F.READERS: job.readers and any(self._publishers.topic.committed.values()),
+            F.SINK_SHARDS: job.shards and self._readers.written,
             F.AT_SUPPLIER: any(each.at_supplier for each in links),
             F.KEY_GROUPS: any(each.groups for each in links),
             F.UNORDERED: any(not each.ordered for each in links),

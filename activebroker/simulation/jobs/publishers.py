@@ -10,6 +10,8 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import dropwhile
 from typing import Any, NamedTuple
 
+from msgspec import structs
+
 from activebroker.core.errors import Closed, MovePending
 from activebroker.events import JSON, Batch, describe, encode
 from activebroker.matching.offers import Offer
@@ -23,7 +25,7 @@ from activebroker.protocol.requests import (
     Relief,
     Relieve,
 )
-from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector
+from activebroker.protocol.sources import AddSource, ChangeSource, DescribeConnector, Readers
 from activebroker.protocol.specs import CAUSAL, DIRECT, ConnectorSpec, Ordering
 from activebroker.records.block import BadRecord, Block
 from activebroker.records.json_blocks import JsonMessages
@@ -182,6 +184,7 @@ class Publishers:
         self.topic = (JsonReadings if job.json else Readings)(
             self._world.random, options.source, options.partitions
         )
+        self.topic.is_divided, self.topic.is_elastic = job.readers > 0, job.elastic
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
         self._may_be_paused = False  # the source, as far as its user knows
@@ -296,9 +299,22 @@ class Publishers:
         if self._options.partitions and keeper != self._added:
             at = None if is_local else self._chain.brokers(self._options.source)[0]
             spec, self._added = connector(SOURCE, portable=at is not None), keeper
-            yield from self._programs.insist(
-                AddSource(LEFT, spec, describe(self._chain.type), "", at)
-            )
+            body = AddSource(LEFT, spec, describe(self._chain.type), "", at)
+            if not self._job.readers:
+                yield from self._programs.insist(body)
+                return
+            while True:
+                readers = self._readers(self._options.source)
+                body = structs.replace(body, at=readers.brokers[0], readers=readers)
+                if succeeded((yield from self._programs.attempt(body))):
+                    return
+                yield AGAIN
+
+    def _readers(self, place: int) -> Readers:
+        job = self._job
+        return Readers(
+            self._chain.brokers(place, job.readers), count=job.readers * (not job.elastic)
+        )
 
     def finish_source(self) -> Script[None]:
         self.topic.ends = True
@@ -529,6 +545,9 @@ class Publishers:
             yield from self._change_source(paused=True)
             yield 0.1 + step.choice
             yield from self.resume_source()
+        elif self._job.readers:
+            readers = self._readers(step.place)
+            yield from self._change_source(place=readers.brokers[0], readers=readers)
         elif not self._job.in_programs:
             (to,) = self._chain.brokers(step.place)
             yield from self._change_source(place=to)
@@ -537,8 +556,11 @@ class Publishers:
         if self._may_be_paused:
             yield from self._change_source(paused=False)
 
-    def _change_source(self, paused: bool | None = None, place: str | None = None) -> Script[None]:
-        answer = yield from self._programs.attempt(ChangeSource(LEFT, SOURCE, paused, place))
+    def _change_source(
+        self, paused: bool | None = None, place: str | None = None, readers: Readers | None = None
+    ) -> Script[None]:
+        body = ChangeSource(LEFT, SOURCE, paused, place, readers=readers)
+        answer = yield from self._programs.attempt(body)
         if paused is not None:
             self._may_be_paused = paused or not succeeded(answer)
         if self._world.era and isinstance(answer.error, Closed):  # it is added again later

@@ -14,12 +14,14 @@ from activebroker.core.combinations import combine
 from activebroker.directory.access.permissions import FIRST_INLET
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.events import Batch
+from activebroker.fabric.requests.division import can_hash
+from activebroker.filters.partitioned.shard import Exchange, Shard
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.items import with_items
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import Derive, Move, Subscribe, SwitchChannel, Unsubscribe
-from activebroker.protocol.specs import Since
+from activebroker.protocol.specs import Partitioning, Since
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code, json_filters
 from activebroker.simulation.jobs.chain import Chain
@@ -77,6 +79,7 @@ class Reader:
     has_unsubscribed: bool = False
     fields: projection.Projection = None
     whole_from: float = math.inf  # the number of the first batch after a switch
+    by_key: bool = False  # only the events of each group are in order
     _before_last: int = 0  # so many batches are known to have none of the last events
 
     @property
@@ -105,9 +108,10 @@ class Reader:
 class Readers:
     def __init__(self, programs: Programs, chain: Chain) -> None:
         self.all: list[Reader] = []
-        self.store = Store()
         self._programs, self._users, self._world = programs, programs.users, programs.world
         self._chain, self._job = chain, chain.job
+        self.written: list[Batch] = []  # by the sink, in the order of its commits
+        self.stores = [Store(self.written) for _ in range(self._job.shards or 1)]
         self._last_host = SINK_NAMES[self._world.options.sinks - 1]
         self._switching: Reader | None = None
 
@@ -165,10 +169,13 @@ class Readers:
         job, depth = self._job, len(self._job.links)
         has_begun = job.live < depth and job.links[-1].kind == "log"  # which is the first
         if job.sink:
-            self._world.systems[SINK] = self.store
+            shard = self._first_shard()
+            for number, store in enumerate(self.stores):
+                self._world.systems[shard.sibling(number).name if shard else SINK] = store
             yield from self.add_sink()
             since = self._world.env.now if has_begun else ALWAYS
-            self.all.append(Reader("the sink", depth, since, lambda: self.store.batches))
+            by_key = bool(shard and shard.exchanges[0].key)
+            self.all.append(Reader("the sink", depth, since, lambda: self.written, by_key=by_key))
         is_late = has_begun or (job.sink and job.live < depth)
         yield from self._subscribe(self._last_host, depth, is_late)
 
@@ -176,7 +183,17 @@ class Readers:
         chain, is_local = self._chain, self._job.in_programs
         at = CONSUMER if is_local else chain.brokers(self._world.random.randrange(4))[0]
         envelope, spec = code.sink(chain.type_at(chain.depth)), connector(SINK, not is_local)
-        yield from chain.add(Derive(chain.name_at(chain.depth), SINK, envelope, at, "", sink=spec))
+        body = Derive(chain.name_at(chain.depth), SINK, envelope, at, "", sink=spec)
+        if (shard := self._first_shard()) is not None:
+            places = chain.brokers(self._world.random.randrange(64), shard.count)
+            spread = Partitioning(places, shard.count)
+            body = replace(body, at=places[0], shard=shard, partitioning=spread)
+        yield from chain.add(body)
+
+    def _first_shard(self) -> Shard | None:
+        job, type = self._job, self._chain.type_at(len(self._job.links))
+        key = ("group",) if job.by_key and can_hash(type, ("group",)) else ()
+        return Shard(SINK, 0, job.shards, (Exchange(key),)) if job.shards else None
 
     def ensure_one(self) -> Script[None]:
         """Somebody has to see the last events."""
@@ -288,8 +305,9 @@ class Readers:
 
     def move_sink(self, step: Step) -> Script[None]:
         if SINK in self._chain.channels and not self._job.in_programs:
-            (to,) = self._chain.brokers(step.place)
-            yield from self._programs.attempt(Move(SINK, to, "", self._world.options.patience))
+            to, *others = self._chain.brokers(step.place, len(self.stores))
+            patience = self._world.options.patience
+            yield from self._programs.attempt(Move(SINK, to, "", patience, tuple(others)))
 
     def move_narrow(self, step: Step) -> Script[None]:
         if name := pick(list(self._chain.narrow), step.object):

@@ -45,6 +45,7 @@ SHARED = *ALIGNED, "arrival", "join"
 FUNCTIONS = "map", "flat_map", "model"
 IN_STEP: tuple[Kind, ...] = "upper", "lower"
 STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact"
+REPEATABLE: tuple[Kind, ...] = *IN_STEP, "select", "exact", "map"  # these may run beside readers
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
 ROWS_SUPPLIER, FEED = "t", "feed"  # begin the names of that root's suppliers; its source
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
@@ -161,6 +162,10 @@ class Job:
     commit_interval: float = 0.0
     json: bool = False  # its readings travel as `Json`, except the rows of its tables
     lasting: Lasting | None = None
+    readers: int = 0  # the most that its source has; 0: it is not divided
+    elastic: bool = False  # their number follows that of their brokers
+    shards: int = 0  # of its sink
+    by_key: bool = False  # they divide the groups, if the results have those; else the suppliers
 
     @property
     def tables(self) -> list[str]:

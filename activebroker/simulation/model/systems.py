@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np
 
 from activebroker.events import Batch, EventType
+from activebroker.filters.partitioned.shard import owner_of
 from activebroker.io.connector import Context
-from activebroker.io.source import Position, Records, Source
+from activebroker.io.source import DivisibleSource, Position, Records, Source
 from activebroker.records.block import BadRecord, Block, Decoded
 from activebroker.simulation.model.filters import ITEM, Item, Seen, group_of
 from predicate_extract import TRUE, Predicate
@@ -35,6 +36,7 @@ class Topic:
         self.lengths = {f"p{n}": 0 for n in range(partitions)}
         self.committed = dict.fromkeys(self.lengths, 0)
         self.ends = False
+        self.is_divided = self.is_elastic = False
         self.failures = 0  # of the next calls
 
     def content(self, partition: str, n: int) -> object:
@@ -102,8 +104,8 @@ class TopicSource(Source):
     def read(self, timeout: float) -> Sequence[Records] | None:
         topic, found = self._topic, []
         topic.check()
-        for name, length in topic.lengths.items():
-            first = self._at.get(name, 0)
+        for name in self.partitions():
+            first, length = self._at.get(name, 0), topic.lengths[name]
             after = self._at[name] = min(length, first + topic.random.choice((1, 2, 3, 8)))
             every = range(first, after)
             narrows = topic.kind & NARROWS
@@ -126,11 +128,28 @@ class TopicSource(Source):
             self._topic.committed[name] = max(at, self._topic.committed[name])
 
 
+class DividedTopicSource(TopicSource, DivisibleSource):
+    """An elastic one sees the partitions of all readers, as that of Kafka does."""
+
+    def __init__(self, topic: Topic) -> None:
+        super().__init__(topic)
+        self._is_elastic = topic.is_elastic
+
+    def partitions(self) -> Sequence[str]:
+        return list(filter(self._owns, self._topic.lengths))
+
+    def _owns(self, partition: str) -> bool:
+        return owner_of(partition, self._reader[1]) == self._reader[0]
+
+    def _foreign_partitions(self) -> Collection[str]:
+        return [each for each in self._topic.lengths if self._is_elastic and not self._owns(each)]
+
+
 class Store:
     """Whoever opens it shuts out all who have opened it before, as Kafka does."""
 
-    def __init__(self) -> None:
-        self.batches: list[Batch] = []
+    def __init__(self, batches: list[Batch] | None = None) -> None:
+        self.batches = [] if batches is None else batches  # the shards of a sink share them
         self.mark: bytes | None = None
         self.epoch = 0
         self.finished = False

@@ -16,7 +16,7 @@ from activebroker.node.node import Node
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.sources import StartSource
 from activebroker.simulation.model.handles import Answered
-from activebroker.simulation.model.systems import TopicSource
+from activebroker.simulation.model.systems import DividedTopicSource, TopicSource
 from activebroker.simulation.world.timeline import Course
 
 Done = Callable[..., None]
@@ -75,7 +75,7 @@ class ReaderThread(Requests):
 
     def make(self) -> tuple[Source, EventType]:
         topic = self._world.systems[self._order.spec.name]
-        return TopicSource(topic), topic.type
+        return (DividedTopicSource if topic.is_divided else TopicSource)(topic), topic.type
 
     def wake(self) -> None:
         self._after(self._world.work_time())

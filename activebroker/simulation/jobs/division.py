@@ -1,0 +1,51 @@
+"""Divides the source and the sink of a job among brokers, with a random stream of its own."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection
+from dataclasses import replace
+
+from activebroker.simulation.features import Feature
+from activebroker.simulation.model.job import REPEATABLE, Job, Link
+from activebroker.simulation.model.scenario import Do, Scenario, Step
+
+
+def with_division(scenario: Scenario, features: Collection[Feature]) -> Scenario:
+    rng, options, job = random.Random(f"division {scenario.seed}"), scenario.options, scenario.job
+    assert job is not None
+    pick, turn = rng.choice, 12 * options.slowest + 0.02
+    steps = list(scenario.steps)
+    times = [each.at for each in scenario.faults] + [pick(steps).at, pick(steps).at]
+
+    def add(do: Do, count: int) -> None:
+        """Beside another step or fault, while events flow."""
+        for _ in range(count):
+            at = max(0.0, pick(times) + turn * rng.uniform(-2, 2))
+            steps.append(Step(at, do, 0, rng.randrange(64), pick((0, 1)), rng.randrange(64)))
+            steps.append(Step(at, "publish", 0, rng.randrange(64), pick((1, 3)), 0, 4, 3 * turn))
+
+    if Feature.READERS in features:
+        options = replace(options, partitions=pick((2, 3, 3)))
+        job = replace(job, readers=pick((2, 3)), elastic=rng.random() < 0.6, in_programs=False)
+        job = replace(job, links=_at_readers(rng, job, Feature.DEAD_LETTERS in features))
+        add("move source", pick((0, 1, 1, 2)))
+    if Feature.SINK_SHARDS in features:
+        job = replace(job, shards=pick((2, 2, 3)), by_key=rng.random() < 0.7, in_programs=False)
+        add("move sink", pick((0, 1, 1, 2)))
+    steps.sort(key=lambda step: step.at)
+    return replace(scenario, options=options, steps=tuple(steps), job=job)
+
+
+def _at_readers(rng: random.Random, job: Job, may_fail: bool) -> tuple[Link, ...]:
+    """Most chains begin with one or two filters that can run beside the readers."""
+    links, count = list(job.links), rng.choice((0, 1, 1, 1, 2, 2))
+    for depth in range(count):
+        first = links[depth] if depth < len(links) else None
+        if first and first.kind in REPEATABLE and not (first.groups or first.fails):
+            links[depth] = replace(first, at_supplier=True)
+        elif spare := [e for e in REPEATABLE if all(link.kind != e for link in links)]:
+            kind = rng.choice(spare)
+            fails = may_fail and not job.kills and kind in ("select", "exact")
+            links.insert(depth, Link(kind, rng.randrange(64), at_supplier=True, fails=fails))
+    return tuple(links)
