@@ -122,6 +122,7 @@ class Chain:
             self.job.json,
             link.variant,
             late=link.late,
+            at_readers=link.at_supplier and self.job.readers > 0,
         )
 
     def _failure(self, link: Link) -> type[Exception] | None:

@@ -101,6 +101,7 @@ class Code(NamedTuple):
     json: bool = False
     variant: str = ""
     late: str = "event"
+    at_readers: bool = False
 
     @property
     def type(self) -> EventType:
@@ -239,7 +240,8 @@ def _function(code: Code, version: int, table: Any) -> Any:
         function = json_filters.for_records(function, code.kind, code.awaits)
     if code.kind != "model":
         cls = Map if code.kind == "map" else FlatMap
-        return cls(function, output=output, stateless=code.partitioned or not code.failure)
+        is_stateless = code.partitioned or code.at_readers or not code.failure
+        return cls(function, output=output, stateless=is_stateless)
     return MapBatches(
         function,
         batch_size=functions.BATCH_SIZE,

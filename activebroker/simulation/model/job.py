@@ -45,7 +45,7 @@ SHARED = *ALIGNED, "arrival", "join"
 FUNCTIONS = "map", "flat_map", "model"
 IN_STEP: tuple[Kind, ...] = "upper", "lower"
 STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact"
-REPEATABLE: tuple[Kind, ...] = *IN_STEP, "select", "exact", "map"  # these may run beside readers
+REPEATABLE: tuple[Kind, ...] = *IN_STEP, "map"  # these may run beside readers
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
 ROWS_SUPPLIER, FEED = "t", "feed"  # begin the names of that root's suppliers; its source
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
