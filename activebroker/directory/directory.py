@@ -223,7 +223,7 @@ class Directory:
         self._teardown = teardown = Teardown(
             context, wiring, queue, self._checkpoints, self._scheduler
         )
-        self._closings = Closings(context, wiring, queue, teardown, self._submit)
+        self._closings = Closings(context, wiring, queue, teardown, self._sources, self._submit)
         self._moves = Moves(context, wiring, queue, self._checkpoints, teardown)
         self.routing = routing = Routing(context)
         self._trees = Trees(context, queue, self._moves, routing)

@@ -144,6 +144,8 @@ class Program(Generic[S, P]):
             return
         if isinstance(body, Derive | Reconfigure):
             self._inner.update(dict(body.branches))
+        if isinstance(body, Derive) and body.shard and body.partitioning:
+            result = replace(result, name=body.shard.whole)  # the answer is about the first shard
         if isinstance(result, ChannelInfo):
             self._inner.add((result.partial or result).parent)
             self._parents[result.name] = (result.partial or result).parent

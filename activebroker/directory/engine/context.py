@@ -73,7 +73,7 @@ class Context:
         self.with_workers: dict[str, None] = {}  # members that a filter's crash does not end
         self.pools: dict[str, Pool] = {}
         self.expected_sinks: dict[str, Expectation] = {}  # that hold sources, by broker
-        self.held_roots: list[str] = []  # below which the channel of such a sink is being derived
+        self.held_roots: list[str] = []  # whose sources wait for a request: see `Sources.hold`
         self._offset: float | None = None  # of the wall clock from `now`
 
     @property

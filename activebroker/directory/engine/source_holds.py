@@ -16,6 +16,7 @@ import logging
 import math
 from collections.abc import Hashable, Iterator, Sequence
 from functools import partial
+from itertools import starmap
 
 from msgspec.msgpack import encode
 
@@ -64,7 +65,8 @@ def stop_sources(context: Context, tops: Sequence[Channel]) -> None:
     related = {*ending, *(each for sink in sinks for each in _ancestors(sink))}
     for root in dict.fromkeys(root for sink in sinks for root in upstream(sink) if root.sources):
         inlets = list(_inlets(context, root))
-        if all(channel in ending or inlet.makes in related for channel, inlet in inlets):
+        idle = root.idle_subscribers or ()  # as other shards of a sink that is discarded
+        if all(c in ending or e.makes in related or _identity(e) in idle for c, e in inlets):
             root.idle_subscribers = [_identity(inlet) for _, inlet in inlets]
             root.void_runs = context.graph.stream(context.graph.last_id)
             context.set_timer(("sources", ""), 0.0)
@@ -93,14 +95,28 @@ def awaits_consumer(context: Context, root: Root) -> bool:
 
 
 def awaits_sink(context: Context, root: Root) -> bool:
-    """Whether a channel's sources may not start yet: a configured sink is about to be added below
+    """Whether a channel's sources may not start yet: a sink is about to be added or closed below
     it, or may be the first consumer of a chain of filters that is still incomplete."""
+    if root.name in context.held_roots:
+        return True
     if not (expected := context.expected_sinks.values()):
         return False
     below = {each.name for each in context.graph.subtree(root) if not each.closed}
-    if root.name in context.held_roots or any(below.intersection(e.channels) for e in expected):
+    if any(below.intersection(e.channels) for e in expected):
         return True
     return any(root.name in each.roots for each in expected) and not _has_consumer(context, root)
+
+
+def read_only_for(context: Context, parts: Sequence[Derived]) -> list[Root]:
+    """The roots with sources whose only consumers are these shards of a step, or below them."""
+    own = set(context.graph.subtree(*parts))
+
+    def is_other(channel: Channel, inlet: Inlet) -> bool:
+        is_consumer = isinstance(inlet.makes, Sink | Log | Keeper | None)
+        return is_consumer and channel not in own and inlet.makes not in own
+
+    roots = (root for root in upstream(parts[0]) if root.sources)
+    return [root for root in roots if not any(starmap(is_other, _inlets(context, root)))]
 
 
 def sinks_removed(context: Context, tops: Sequence[Channel]) -> None:

@@ -18,11 +18,13 @@ from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Closed, DeadlineExceeded
 from activebroker.core.timeouts import CLOSING_GRACE, CLOSING_STALL_TIMEOUT
+from activebroker.directory.engine import source_holds
 from activebroker.directory.engine.changes import Attempt, Calls, Change, Together, in_groups
 from activebroker.directory.engine.context import Context, Done
 from activebroker.directory.engine.hops import await_last_events, pass_hops, restarts
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.engine.wiring import Wiring
+from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.logs.replays import lineage
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.roles import JoinBranch, Keeper, Log
@@ -56,8 +58,10 @@ class Closings:
         wiring: Wiring,
         queue: RequestQueue,
         teardown: Teardown,
+        sources: Sources,
         submit: Submit,
     ) -> None:
+        self._sources = sources
         self._context, self._graph, self._wiring = context, context.graph, wiring
         self._queue, self._teardown, self._submit = queue, teardown, submit
         self._waits: dict[_Wait, None] = {}
@@ -66,9 +70,7 @@ class Closings:
     def request(self, body: CloseChannel, done: Done, caller: str) -> None:
         top = self._graph.channels.get(body.name)
         if shards := [each for each in self._graph.shards(body.name) if not each.closed]:
-            # The last first: the first has the dead letters, and a union ends with its parents.
-            rest = [structs.replace(body, name=each.name) for each in shards]
-            self._close_each(rest, done, caller)
+            self._close_shards(shards, body, done, caller)
             return
 
         def attempted(result: object, error: ActiveBrokerError | None) -> None:
@@ -92,7 +94,20 @@ class Closings:
         else:
             attempt()
 
+    def _close_shards(
+        self, shards: list[Derived], body: CloseChannel, done: Done, caller: str
+    ) -> None:
+        """A source that read for the open shards would pass the events of the closed ones."""
+        bodies = [structs.replace(body, name=each.name) for each in shards]
+        roots = source_holds.read_only_for(self._context, shards)
+        if roots and body.discards:  # to stop in good order, a source would wait for the sink
+            source_holds.stop_sources(self._context, shards)
+            roots = []
+        self._sources.hold(roots, partial(self._close_each, bodies, caller=caller), done)
+
     def _close_each(self, bodies: list[CloseChannel], done: Done, caller: str) -> None:
+        """The last first: the first has the dead letters, and a union ends with its parents."""
+
         def closed(result: object, error: ActiveBrokerError | None) -> None:
             if len(bodies) > 1 and (error is None or isinstance(error, Closed)):
                 self._close_each(bodies[:-1], done, caller)

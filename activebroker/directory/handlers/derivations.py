@@ -122,7 +122,7 @@ class Derivations:
         `starts` the replays above it."""
         derive = partial(self._derive, is_parked=is_parked, starts=starts)
         if body.shard is not None and body.partitioning is not None:
-            return self._in_shards(body, body.shard, body.partitioning.brokers, derive)
+            return self._in_shards(body, body.shard, partial(derive, starts=False), starts)
         if body.pool is not None:
             return self._in_pool(body, is_parked)
         in_store = body.log is not None and body.log.in_store
@@ -132,11 +132,11 @@ class Derivations:
         self,
         body: Derive,
         first: Shard,
-        brokers: tuple[str, ...],
         derive: Callable[[Derive], Change[ChannelInfo]],
+        starts: bool,
     ) -> Change[ChannelInfo]:
-        """Add all shards of a sink, or find them. A source reads for none before it has all."""
-        assert body.sink is not None
+        """Add all shards of a sink, or find them. A source or a replay waits for the last."""
+        assert body.sink is not None and body.partitioning is not None
         source_named(self._graph, body.channel)
         other, known = self._graph.channels.get(first.whole), self._graph.shards(first.whole)
         known = [each for each in known if not each.closed]
@@ -152,7 +152,9 @@ class Derivations:
             pool = self._pools.started(body.pool)
             brokers = self._context.places_in(pool)
         else:
-            brokers = tuple(broker_named(self._members, each) for each in brokers)
+            spread = (self._at_survivors(body) if body.again else body).partitioning
+            assert spread is not None
+            brokers = tuple(broker_named(self._members, each) for each in spread.brokers)
         made: list[ChannelInfo] = []
         try:
             for shard, at in zip(map(first.sibling, range(first.count)), cycle(brokers)):
@@ -160,6 +162,10 @@ class Derivations:
                 own = replace(own, pool=None)
                 made.append((yield from derive(replace(own, sink=of_shard(body.sink, shard)))))
                 self._context.recorder.declare(shard.name)
+            if starts:
+                yield from start_replays(
+                    self._context, self._wiring, self._graph.shards(first.whole)[0].parent
+                )
         except ActiveBrokerError:
             for each in () if known else self._graph.shards(first.whole):
                 yield from self._teardown.abandon(each, "It has not started.", is_wanted=True)

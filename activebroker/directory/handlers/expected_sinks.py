@@ -18,7 +18,6 @@ from activebroker.core.errors import ActiveBrokerError, Cause
 from activebroker.core.timeouts import EXPECTED_SINK_TIMEOUT
 from activebroker.directory.engine import gaps
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.engine.request_queue import gather
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.model.roles import Sink
@@ -101,24 +100,15 @@ class ExpectedSinks:
         known = self._context.graph.channels
         parents = list(dict(body.branches)) or [body.channel] if isinstance(body, Derive) else []
         roots = [r for e in parents if e in known for r in upstream(known[e]) if not r.inlets]
-        names = [root.name for root in roots]
-        self._context.held_roots += names
-        created = partial(self._created, body.name or "", names, done)
-        stops = [partial(self._sources.stop, name) for root in roots for name in root.sources]
-        if gather(stops, (), lambda *_: submit(created)) is not None:
-            submit(created)
+        self._sources.hold(roots, submit, partial(self._created, body.name or "", done))
 
     def _created(
         self,
         name: str,
-        roots: list[str],
         done: Done,
         result: object,
         error: ActiveBrokerError | None,
     ) -> None:
-        for root in roots:
-            self._context.held_roots.remove(root)
-            self._sources.review(root)
         if error is None:
             until = self._context.now + EXPECTED_SINK_TIMEOUT
             self._answers.append(_Answer(name, until, partial(done, result, None)))

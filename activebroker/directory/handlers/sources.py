@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import cycle, islice
 from typing import Any, Protocol
@@ -380,6 +380,21 @@ class Sources:
     def stop(self, name: str, done: Done) -> None:
         """End a source's run. It starts again unless something holds it."""
         self._stop(self.all[name], done)
+
+    def hold(self, roots: Sequence[Root], request: Callable[[Done], None], done: Done) -> None:
+        """Stop the sources of these channels, and start them again when a request is answered."""
+        held, names = self._context.held_roots, [root.name for root in roots]
+
+        def release(result: Any, error: ActiveBrokerError | None) -> None:
+            for name in names:
+                held.remove(name)
+                self.review(name)
+            done(result, error)
+
+        held += names
+        stops = [partial(self.stop, name) for root in roots for name in root.sources]
+        if gather(stops, (), lambda *_: request(release)) is not None:
+            request(release)
 
     def _stop(self, source: Source, done: Done = lambda result, error: None) -> None:
         stops = [partial(self._stop_reader, source, e) for e in source.reading if not e.stopping]
