@@ -97,7 +97,7 @@ def check_fit(context: Context, channel: Derived, envelope: Envelope, nodes: Ite
 def absent(context: Context, channel: Derived) -> list[str]:
     """The devices that have fed a filter at its suppliers, and do not run it now."""
     root, top = channel.root, channel
-    if not (root.devices and is_at_suppliers(channel)):
+    if channel.placement.is_starting or not (root.devices and is_at_suppliers(channel)):
         return []
     while isinstance(top.parent, Derived):
         top = top.parent

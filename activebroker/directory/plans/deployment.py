@@ -37,6 +37,7 @@ def deploy(
         graph.channels[step.name] = graph.channels.pop(step.name)
     try:
         for step in steps:
+            step.placement.is_starting = True
             yield from _start(context, wiring, step)
         for head in whole.heads:
             yield from announce_first(context, head)
@@ -57,7 +58,7 @@ def deploy(
             yield from wiring.pushdown.update(head.parent)
         raise
     for step in steps:
-        step.recovery.derived_at = context.now
+        step.recovery.derived_at, step.placement.is_starting = context.now, False
     return whole
 
 
