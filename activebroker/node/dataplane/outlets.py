@@ -210,14 +210,16 @@ class Outlets:
         fed = self._plane.stages.built.get(spec.inlet)
         # A step at a reader acknowledges nothing: see `acknowledgement_trace.py`.
         is_beside = spec.target == self._context.here and fed is not None and fed.spec.input.rereads
-        is_reread = spec.rereads or (outlet is not None and outlet.is_source)
+        stage = self._plane.stages.get(spec.outlet)
+        # At a device it has checkpoints, which would wait for output that a subscription has had.
+        is_reread = spec.rereads and not (stage is not None and stage.spec.spooled)
+        is_reread |= outlet is not None and outlet.is_source
         retains |= spec.recovers or (is_reread and not is_beside)
         # A numbered batch is not published again once it is acknowledged.
         if outlet is not None and outlet.supplier and spec.subscriber == f"inlet {spec.inlet}":
             retains |= outlet.stream != outlet.id and is_numbered((outlet.stream, 0))
         retains |= spec.target == self._context.here and fed is not None and bool(fed.spec.spooled)
         tracks = outlet is not None and (retains or outlet.tracks) and not spec.upto
-        stage = self._plane.stages.get(spec.outlet)
         if stage is not None and (prefix := stage.prefix):
             # A branch or a key group would wait for ever to repeat the streams of the others.
             own = {name: at for name, at in spec.since.items() if name.startswith(prefix)}

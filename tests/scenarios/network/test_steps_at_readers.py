@@ -1,0 +1,61 @@
+"""Stateless steps beside the readers of a divided source, while those readers come and go."""
+
+import pytest
+from division_for_tests import Divided, records_in
+from scene_for_tests import FOUND_LOST
+
+from activebroker.protocol.letters import ReadLetters
+from activebroker.simulation.actors.dead_letters import Choosy
+from activebroker.simulation.model.job import Job, Link
+from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
+from activebroker.simulation.run import run
+
+
+def disturb(scene, how):
+    if how == "move":
+        scene.move_source("reno", "atlanta")
+    elif how == "leave":
+        scene.net.leave(scene.host("dallas"))
+    else:
+        scene.net.crash("dallas")
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("how", ["crash", "leave", "move"])
+def test_events_and_dead_letters_come_once_when_readers_restart(how, seed):
+    scene = Divided(seed, evacuates=True)
+    scene.add_source("atlanta", "dallas")
+    scene.net.run_for(1.0)
+    step = scene.derive(Choosy, "supplier")
+    early = scene.subscribe("west", step)
+    assert sorted(scene.places(step)) == ["atlanta", "dallas"]
+    scene.append(40, over=4.0)
+    scene.net.run_for(1.5)
+    disturb(scene, how)
+    late = scene.subscribe("east", step)
+    scene.net.run_for(FOUND_LOST)
+    assert records_in(early.intake.batches) == scene.due((2, 3))
+    for name in ("in/p0", "in/p1", "in/p2"):
+        own = late.of(name)
+        assert own == early.of(name)[len(early.of(name)) - len(own) :]
+    page = scene.ask("west", ReadLetters(step, 0))
+    assert sorted((each.supplier, each.seq) for each in page.letters) == scene.due((0, 1))
+    assert not early.intake.gaps
+    scene.finish(early, late)
+
+
+def play(links, steps, faults=(), **options):
+    job = Job(tuple(links), readers=2, spool_bytes=1000)
+    setting = Options(brokers=2, sources=1, sinks=1, partitions=2, spools=("east",), **options)
+    return run(Scenario(0, setting, tuple(steps), tuple(faults), job), record=False)
+
+
+def test_a_new_filter_with_state_below_such_a_step_at_a_device_runs_at_one_place():
+    links = Link("upper", at_supplier=True), Link("count", at_supplier=True)
+    assert not play(links, [Step(0.0, "publish", choice=3, times=3)]).violations
+
+
+def test_a_restarted_device_does_not_wait_for_output_that_a_subscription_has_had():
+    steps = [Step(1.0, "publish", choice=5, times=15, over=0.01), Step(17.0, "publish", choice=5)]
+    faults = [Fault(1.7, "crash", 3, seconds=14.0, again=True)]
+    assert not play([Link("upper", at_supplier=True)], steps, faults, rejoining=True).violations
