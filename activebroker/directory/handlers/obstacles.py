@@ -84,8 +84,10 @@ class Obstacles:
         may_vote = isinstance(body, Leave) or (isinstance(body, Join) and body.member.is_broker)
         if self._context.records.durable and self._resumption.began is None and not may_vote:
             return "The fabric waits for a majority of the brokers with its data"
-        name = channel_of(body)
-        if name is None or (channel := self._context.graph.channels.get(name)) is None:
+        graph, name = self._context.graph, channel_of(body)
+        if name is not None and isinstance(body, Move):
+            name = graph.reporter(name)  # a divided sink has no channel of its own name
+        if name is None or (channel := graph.channels.get(name)) is None:
             return None
         if isinstance(body, Subscribe | Unsubscribe) and self._routing.holds_up(body.inlet):
             return f"The brokers look for routes of channel {name!r}"

@@ -2,6 +2,7 @@
 
 import pytest
 from division_for_tests import BROKERS, Divided, records_in
+from scene_for_tests import FOUND_LOST
 
 from activebroker.events import describe
 from activebroker.protocol.requests import CloseChannel, Derive, OpenChannel
@@ -62,3 +63,18 @@ def test_a_program_restores_its_open_sink_without_a_broker_that_stays_away(is_cl
     assert [each.at for each in scene.directory.graph.shards("out")] == ["atlanta"] * 2 * (
         not is_closed
     )
+
+
+def test_a_move_of_shards_waits_for_a_parent_that_has_no_place():
+    scene = Divided()
+    scene.net.make_home("reno")
+    scene.ask("west", Derive("x", "log", envelope_of(All), "reno", "west", log=LogSpec("log", 0)))
+    scene.add_sink("atlanta", "atlanta", parent="log")
+    scene.net.crash("reno")
+    scene.net.run_for(FOUND_LOST)
+    move = scene.begin_move("out", "dallas")
+    scene.net.run_for(1.0)
+    assert not move.done
+    scene.net.start("reno")
+    scene.net.run_until(lambda: move.done)
+    assert move.error is None and scene.places("out/2of2") == ["dallas"]
