@@ -94,6 +94,10 @@ def awaits_consumer(context: Context, root: Root) -> bool:
     return root.idle_subscribers is not None
 
 
+def delays_start(context: Context, root: Root) -> bool:
+    return awaits_sink(context, root) or _awaits_subscriptions(context, root)
+
+
 def awaits_sink(context: Context, root: Root) -> bool:
     """Whether a channel's sources may not start yet: a sink is about to be added or closed below
     it, or may be the first consumer of a chain of filters that is still incomplete."""
@@ -105,6 +109,14 @@ def awaits_sink(context: Context, root: Root) -> bool:
     if any(below.intersection(e.channels) for e in expected):
         return True
     return any(root.name in each.roots for each in expected) and not _has_consumer(context, root)
+
+
+def _awaits_subscriptions(context: Context, root: Root) -> bool:
+    """Whether a step beside a channel's readers expects a subscription back after a restart. It
+    has no checkpoint, so only the source has the events for it."""
+    steps = context.graph.below(root) if root.is_divided else ()
+    beside = (each for each in steps if each.recovery.expected and not each.recovers)
+    return any(id not in each.inlets for each in beside for id in each.recovery.expected)
 
 
 def read_only_for(context: Context, parts: Sequence[Derived]) -> list[Root]:

@@ -320,7 +320,7 @@ class Sources:
             self._stop(source)
         if source.channel.closed or (ends and not runs):
             del self.all[source.name], source.channel.sources[source.name]
-        elif places and not (runs or source_holds.awaits_sink(self._context, source.channel)):
+        elif places and not (runs or source_holds.delays_start(self._context, source.channel)):
             source.started = places
             source.runs = [self._start(source, number) for number in range(len(places))]
 

@@ -32,6 +32,9 @@ def already_had(channel: Derived, inlet: int, told: Had | None, durable: bool) -
     """What a subscription that is made again has of the events that the filter makes once more
     when it is recovered. What its process has `told` may be of another filter's offsets. Not so
     that of a later process in a `durable` fabric, which joins no other."""
+    if channel.suits_readers and told is not None:  # any such filter has its source's offsets
+        known = channel.recovery.away.get(inlet)
+        return later(known.offsets if known else {}, told.offsets)
     if (known := channel.recovery.away.get(inlet)) is None:  # a full disk may not have stored it
         return told.offsets if told is not None and durable and channel.recovers else {}
     if told is None or told.incarnation < known.incarnation:

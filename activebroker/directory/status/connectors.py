@@ -11,7 +11,7 @@ from msgspec import structs
 from activebroker.core.errors import ActiveBrokerError, UnknownConnector, suggestion
 from activebroker.core.timeouts import REPORT_TIMEOUT
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.engine.source_holds import awaits_sink
+from activebroker.directory.engine.source_holds import delays_start
 from activebroker.directory.engine.source_runs import Run, Source
 from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.model.channels import Derived
@@ -135,6 +135,6 @@ def _of_source(
     if stored.paused:
         return structs.replace(known, state="paused", error="", run=0)
     is_idle = source.channel.idle_subscribers is not None or source.channel.sink_due > context.now
-    if is_idle or awaits_sink(context, source.channel):
+    if is_idle or delays_start(context, source.channel):
         return structs.replace(known, state="waiting", error="", run=0)
     return structs.replace(known, state="retrying", error=f"It waits for {stored.at!r}.", run=0)
