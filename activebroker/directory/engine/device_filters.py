@@ -119,6 +119,12 @@ def check_leaving(context: Context, channel: Derived) -> None:
         _refuse(channel, "stays where it was", Feature.MOVE, absent(context, channel))
 
 
+def check_gathering(context: Context, channel: Derived) -> None:
+    """Raise for a step at readers that is to change at one place. An absent device would send it
+    events again, whose old results only some subscribers have."""
+    _refuse(channel, "cannot change now", Feature.UPGRADE, absent(context, channel))
+
+
 def check_upgrade(context: Context, channel: Derived, envelope: Envelope) -> None:
     """Raise InvalidFilter unless each device can go from its version to this one in one step."""
     away = absent(context, channel)

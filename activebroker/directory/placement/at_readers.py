@@ -19,6 +19,7 @@ from typing import Protocol
 
 from activebroker.core.errors import ActiveBrokerError, Cause, ProtocolError
 from activebroker.core.timeouts import CHANGE_TIMEOUT
+from activebroker.directory.engine import device_filters
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
@@ -69,11 +70,13 @@ class ReaderPlacement:
 
     def gather(self, steps: Iterable[Derived], patience: float) -> Change[None]:
         """Bring those of these steps to one place that are at readers, with such steps below them.
-        Raises MoveFailed."""
+        Raises MoveFailed, and InvalidFilter while a device is away."""
         own = [each for each in steps if is_at_readers(each)]
         own = [
             each for each in self._graph.below(*{e.root: None for e in own}) if _is_below(each, own)
         ]
+        for step in own:
+            device_filters.check_gathering(self._context, step)
         to = ""
         for step in reversed(own):
             to = to or self._place_for(step)
@@ -109,6 +112,8 @@ class ReaderPlacement:
     def _may_return(self, step: Derived, plan: _Return) -> bool:
         is_ready = _is_away(step) and step.next is None and plan.envelope is step.envelope
         is_ready &= step.suits_readers and not step.parent.recovers
+        # An absent device may send events again, on which the old code has failed.
+        is_ready &= all(map(step.root.outlet, step.root.devices))
         return is_ready and self._sources.has_committed(step.root, plan.after)
 
     def _return(self, step: Derived, plan: _Return) -> Change[None]:

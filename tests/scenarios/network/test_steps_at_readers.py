@@ -3,12 +3,22 @@
 import pytest
 from division_for_tests import Divided, records_in
 from scene_for_tests import FOUND_LOST
+from test_absent_devices import Device
+from test_letters_in_crashes import mend
 
+from activebroker.core.errors import InvalidFilter
 from activebroker.protocol.letters import ReadLetters
+from activebroker.protocol.requests import Subscribe
+from activebroker.protocol.specs import Had
 from activebroker.simulation.actors.dead_letters import Choosy
+from activebroker.simulation.model.filters import All
 from activebroker.simulation.model.job import Job, Link
 from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 from activebroker.simulation.run import run
+
+DEVICE = {"spools": ("east",), "rejoining": True}
+DURABLE = {"data": 1, "rejoining": True, "restarts": True}
+UPPER = Link("upper", at_supplier=True)
 
 
 def disturb(scene, how):
@@ -46,16 +56,55 @@ def test_events_and_dead_letters_come_once_when_readers_restart(how, seed):
 
 def play(links, steps, faults=(), **options):
     job = Job(tuple(links), readers=2, spool_bytes=1000)
-    setting = Options(brokers=2, sources=1, sinks=1, partitions=2, spools=("east",), **options)
+    setting = Options(brokers=2, sources=1, partitions=2, **{"sinks": 1} | options)
     return run(Scenario(0, setting, tuple(steps), tuple(faults), job), record=False)
 
 
 def test_a_new_filter_with_state_below_such_a_step_at_a_device_runs_at_one_place():
-    links = Link("upper", at_supplier=True), Link("count", at_supplier=True)
-    assert not play(links, [Step(0.0, "publish", choice=3, times=3)]).violations
+    links = UPPER, Link("count", at_supplier=True)
+    assert not play(links, [Step(0.0, "publish", choice=3, times=3)], **DEVICE).violations
 
 
 def test_a_restarted_device_does_not_wait_for_output_that_a_subscription_has_had():
     steps = [Step(1.0, "publish", choice=5, times=15, over=0.01), Step(17.0, "publish", choice=5)]
     faults = [Fault(1.7, "crash", 3, seconds=14.0, again=True)]
-    assert not play([Link("upper", at_supplier=True)], steps, faults, rejoining=True).violations
+    assert not play([UPPER], steps, faults, **DEVICE).violations
+
+
+def test_a_subscription_that_rejoins_does_not_get_again_what_readers_repeat():
+    scene = Divided()
+    scene.add_source("atlanta", "dallas")
+    step, west = scene.derive(All, "supplier"), scene.host("west")
+    scene.append(6)
+    scene.net.run_for(1.0)
+    outlets = scene.directory.graph.channels["x"].outlets.values()
+    had = Had(west.member.incarnation, {each.supplier: (each.stream, 4) for each in outlets})
+    intake = west.open_inlet(1_000_000, None)
+    scene.ask("west", Subscribe(step, "west", 1_000_000, had=had))
+    scene.net.run_for(2.0)
+    assert records_in(intake.batches) == [each for each in scene.due() if each[1] >= 4]
+
+
+def test_after_a_restart_the_readers_wait_for_the_subscriptions_of_such_a_step():
+    steps = [Step(at, "publish", choice=3, times=6) for at in (0.5, 2.0)]
+    faults = [Fault(1.5, "outage", seconds=0.5, both=True, again=False)]
+    assert not play([UPPER], steps, faults, **DURABLE).violations
+
+
+def test_a_step_neither_changes_at_readers_nor_returns_there_while_a_device_is_away():
+    scene = Divided()
+    scene.add_source("atlanta", "dallas")
+    device, step = Device(scene), scene.derive(Choosy, "supplier")
+    scene.subscribe("west", step)
+    device.publish(0, 2)
+    scene.net.run_for(1.0)
+    device.leave()
+    with pytest.raises(InvalidFilter, match="a device that is away"):
+        mend(scene, step, Choosy)
+    scene.move(step, "reno")
+    scene.move(step, "supplier")
+    scene.net.run_for(5.0)
+    assert scene.derived(step).at != "supplier"
+    device.open("east", events=2)
+    scene.net.run_for(5.0)
+    assert scene.derived(step).at == "supplier"
