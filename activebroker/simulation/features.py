@@ -97,6 +97,7 @@ class Feature(StrEnum):
     # Several places
     READERS = auto()  # share the partitions of the source
     SINK_SHARDS = auto()
+    SHARDS = auto()  # of a keyed filter or window at the end of the chain
 
 
 F = Feature
@@ -153,6 +154,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.THREE_BROKERS: 0.12,
     F.READERS: 0.5,  # of the jobs that have a source anyway
     F.SINK_SHARDS: 0.5,  # likewise, a sink
+    F.SHARDS: 0.06,
 }
 NEEDS: dict[Feature, tuple[Feature, ...]] = {
     F.REPLAY: (F.LOG,),
@@ -188,6 +190,8 @@ OWN_STREAM = list(Feature).index(F.MAP)
 OF_THE_ROOT = {F.CAUSAL: Property.CAUSAL}
 # With these, spools do not have all that was published, or cannot be asked.
 WITHOUT_HISTORY = F.SOURCE, F.NUMBERED, F.FULL_SPOOL, F.CAUSAL
+# Shards neither read the past, nor see the times of all keys.
+WITHOUT_SHARDS = F.REPLAY, F.HISTORY, F.MAX_JUMP
 OF_A_REQUEST = {
     F.NUMBERED: Property.PUBLISH_ONCE,
     F.RULES: Property.EACH,
@@ -204,6 +208,8 @@ def are_allowed(features: Iterable[Feature]) -> bool:
     """Whether one job may have all these features."""
     present = with_needs(features)
     if F.HISTORY in present and not present.isdisjoint(WITHOUT_HISTORY):
+        return False
+    if F.SHARDS in present and not present.isdisjoint(WITHOUT_SHARDS):
         return False
     roots = [OF_THE_ROOT[each] for each in present if each in OF_THE_ROOT]
     return all(combine(*roots, OF_A_REQUEST[each]) for each in present if each in OF_A_REQUEST)

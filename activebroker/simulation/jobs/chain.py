@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import lru_cache, partial
-from itertools import takewhile
+from itertools import cycle, takewhile
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,6 +17,7 @@ from activebroker.core.timeouts import CHANNEL_RETURN_TIMEOUT
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.events import JSON, EventType, TypeDescription, TypeRegistry, load
 from activebroker.filters.event_time.settings import Watermark
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.format import loads
 from activebroker.protocol.letters import Letter, Page, ReadLetters, ReplayLetters
@@ -182,6 +183,8 @@ class Chain:
             link = self.links[depth]
             if link.kind == "log":
                 yield from self.log(self.name_at(depth), link.kind, link.place)
+            elif link.shards:
+                yield from self._derive_shards(link, depth)
             else:
                 yield from self._derive(link, depth)
             self.depth = depth + 1
@@ -231,6 +234,29 @@ class Chain:
         if (name := self.name_at(depth + 1)) != link.kind:
             adapter, (at,) = code.adapter(self.job.json, packed.output), self.brokers(link.place)
             yield from self.add(Derive(link.kind, name, adapter, at, "", lease), above=body)
+
+    @property
+    def shards(self) -> list[Shard]:
+        """Those of the last link."""
+        if not (self.links and (link := self.links[-1]).shards):
+            return []
+        first = code.first_shard(self.codes[link.kind], link.shards)
+        return [first.sibling(number) for number in range(link.shards)]
+
+    def _derive_shards(self, link: Link, depth: int) -> Script[None]:
+        """As a pipeline lays them out, with a union that has the link's name."""
+        packed, parent = code.packed(self.codes[link.kind]), self.name_at(depth)
+        places, lease = self.brokers(link.place, link.shards), self._world.options.lease or None
+        if link.kind in ALIGNED and any(each.fails for each in self.links[:depth]):
+            self._world.replayed.setdefault(link.kind, {})
+        for shard, at in zip(self.shards, cycle(places)):
+            yield from self.add(
+                Derive(parent, shard.name, packed.envelope, at, "", lease, shard=shard)
+            )
+        names = tuple(each.name for each in self.shards)
+        union = code.union(names, packed.output)
+        body = Derive(names[0], link.kind, union.envelope, places[0], "", lease, gathers=True)
+        yield from self.add(replace(body, branches=union.branches))
 
     def add(self, body: Derive, owner: str = OWNER, above: Derive | None = None) -> Script[None]:
         """Derive a channel, at other brokers if the chosen ones have died. The one `above` is
@@ -289,7 +315,7 @@ class Chain:
     def move(self, step: Step) -> Script[None]:
         """With a `choice`, to the suppliers if the filter may run there."""
         movable = [e for e in self.links[: self.depth] if combine(Property.MOVE, *e.properties)]
-        if (link := pick(movable, step.object)) is None:
+        if (link := pick([each for each in movable if not each.shards], step.object)) is None:
             return
         around = [Property.SOURCE] * bool(self._world.options.partitions)
         around *= link not in self.suit_readers
@@ -314,6 +340,12 @@ class Chain:
             has_moved = self._world.counts["origin HANDED_OVER"] > before
             self._programs.took_effect(Feature.MOVE, has_moved)
 
+    def move_shards(self, step: Step) -> Script[None]:
+        if shards := self.shards:
+            to, *others = self.brokers(step.place, len(shards))
+            move = Move(shards[0].whole, to, "", self._world.options.patience, tuple(others))
+            yield from self._programs.attempt(move)
+
     def move_log(self, step: Step) -> Script[None]:
         if name := pick([e for e in self._world.stored_logs if e in self.channels], step.object):
             move = Move(name, self.brokers(step.place)[0], "", self._world.options.patience)
@@ -333,7 +365,9 @@ class Chain:
     def change(self, step: Step) -> Script[None]:
         upgrades = step.do == "upgrade"
         fixed = ("log",) if upgrades else ("log", "rules", "union", *FUNCTIONS)
-        links = [each for each in self.links[: self.depth] if each.kind not in fixed]
+        links = [
+            each for each in self.links[: self.depth] if not (each.kind in fixed or each.shards)
+        ]
         if (link := pick(links, step.object)) and (yield from self._change(link, upgrades)):
             self._programs.took_effect(
                 Feature.UPGRADE
@@ -344,7 +378,7 @@ class Chain:
     def repair(self, kind: str) -> bool:
         """Upgrade a stopped filter, unless that has failed twice. Returns whether it is tried."""
         link = next((each for each in self.links[: self.depth] if each.kind == kind), None)
-        if link and kind not in self._repairing and self.repairs[kind] < 2:
+        if link and not link.shards and kind not in self._repairing and self.repairs[kind] < 2:
             self.repairs[kind] += 1
             self._repairing.add(kind)
             self._programs.start(self._repair(link))

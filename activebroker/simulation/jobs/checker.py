@@ -157,7 +157,7 @@ class Checker:
     def _is_ordered(self, depth: int) -> bool:
         """Whether each supplier's events have one order. Otherwise only those of a key have."""
         above = self._chain.links[:depth]
-        return all(e.ordered and e.kind not in OPERATORS for e in above)
+        return all(e.ordered and not e.shards and e.kind not in OPERATORS for e in above)
 
     def _has_known_times(self, depth: int) -> bool:
         """Whether it is known how each supplier's newest time advances."""
@@ -183,11 +183,12 @@ class Checker:
     def _read(self, reader: Reader) -> Iterator[str]:
         got = []
         for number, batch in enumerate(reader.batches()):
+            supplier = supplier_in(batch.supplier)
+            for shard in self._chain.shards:  # their union puts these before the names
+                supplier = supplier.removeprefix(f"{shard.name}/")
             for content in self._contents(reader, number, batch):
                 reading = as_reading(content)
-                got.append(
-                    Row(reading.n, reading.group, reading.trace, supplier_in(batch.supplier))
-                )
+                got.append(Row(reading.n, reading.group, reading.trace, supplier))
                 yield from self._note_marks(reading.marks)
                 yield from self._gained(reader, content, reading.trace)
         self._world.counts["events checked"] += len(got)

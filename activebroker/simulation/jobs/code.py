@@ -18,8 +18,10 @@ from activebroker.filters.detection import Detection
 from activebroker.filters.event_time.output_watermark import Copies
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.filter import Union
+from activebroker.filters.partitioned.shard import Exchange, Shard
 from activebroker.filters.shared import Shared
 from activebroker.filters.shipping.each import pack_each
+from activebroker.filters.shipping.event_time import tracking_of
 from activebroker.filters.shipping.join_branches import Branches, pack_join
 from activebroker.filters.shipping.next_version import branch_steps, pack_successor
 from activebroker.filters.shipping.system_envelopes import pack_keeper, pack_sequencer, pack_sink
@@ -57,7 +59,7 @@ from activebroker.windows import (
     Top,
     Tumbling,
 )
-from predicate_extract import Predicate
+from predicate_extract import FALSE, Predicate
 
 CACHED = 4096
 CONSISTENCIES = "eventual", "sequential", "lease"
@@ -143,6 +145,17 @@ def adapter(json: bool, input: EventType) -> Envelope:
     time = next((each for each in ("end", "time", "ended_at", "n") if each in names), None)
     assert envelope.findings is not None
     return replace(envelope, findings=replace(envelope.findings, copies=Copies(((("n", time),),))))
+
+
+@lru_cache(CACHED)
+def first_shard(code: Code, count: int) -> Shard:
+    tracking = tracking_of(FilterSpec.of(_filter(code, 0)), "", FALSE) if code.watermark else None
+    return Shard(code.kind, 0, count, (Exchange(("group",), tracking),))
+
+
+@lru_cache(CACHED)
+def union(parents: tuple[str, ...], input: EventType) -> Packed:
+    return _pack(FilterSpec.of(Union), input, parents)
 
 
 @lru_cache(CACHED)

@@ -1,4 +1,4 @@
-"""Divides the source and the sink of a job among brokers, with a random stream of its own."""
+"""Divides a job's source, last filter and sink among brokers, with a random stream of its own."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from activebroker.simulation.features import Feature
-from activebroker.simulation.model.job import REPEATABLE, Job, Link
+from activebroker.simulation.model.job import ALIGNED, REPEATABLE, Job, Kind, Link
 from activebroker.simulation.model.scenario import Do, Scenario, Step
 
 
@@ -33,8 +33,23 @@ def with_division(scenario: Scenario, features: Collection[Feature]) -> Scenario
     if Feature.SINK_SHARDS in features:
         job = replace(job, shards=pick((2, 2, 3)), by_key=rng.random() < 0.7, in_programs=False)
         add("move sink", pick((0, 1, 1, 2)))
+    if Feature.SHARDS in features:
+        job = replace(job, links=_in_shards(rng, job.links))
+        if job.shards and job.links[-1].shards:
+            job = replace(job, follows=rng.random() < 0.7)
+        add("move shards", pick((0, 1, 1, 2)))
     steps.sort(key=lambda step: step.at)
     return replace(scenario, options=options, steps=tuple(steps), job=job)
+
+
+def _in_shards(rng: random.Random, links: tuple[Link, ...]) -> tuple[Link, ...]:
+    """The chain with one more filter, of a kind that it lacks."""
+    kinds: list[Kind] = ["window", "window", "session", "aligned", "arrival", "pattern"]
+    spare = [each for each in kinds if all(link.kind != each for link in links)]
+    if not spare or links[-1].variant == "range":
+        return links
+    link = Link(rng.choice(spare), rng.randrange(64), shards=rng.choice((2, 2, 3)))
+    return *links, replace(link, declares=link.kind in ALIGNED and rng.random() < 0.5)
 
 
 def _at_readers(rng: random.Random, job: Job, may_fail: bool) -> tuple[Link, ...]:

@@ -78,7 +78,8 @@ class Applies:
         chain, options = self._chain, self._programs.world.options
         if options.lease or (options.restarts and not options.data):
             return  # all of a pipeline is kept
-        own = [e for e in chain.links[: chain.depth] if e.kind != "log" and not e.partial]
+        own = [e for e in chain.links[: chain.depth] if e.kind != "log"]
+        own = [each for each in own if not (each.partial or each.shards)]
         links = [each for bit, each in enumerate(own) if (step.object | 1) >> bit & 1]
         kinds = {each.kind for each in links}
         while self._is_busy or kinds & chain.changing:

@@ -13,15 +13,15 @@ from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
 from activebroker.directory.access.permissions import FIRST_INLET
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
-from activebroker.events import Batch
-from activebroker.fabric.requests.division import can_hash
+from activebroker.events import Batch, EventType
+from activebroker.filters.partitioned.column_hash import is_hashable
 from activebroker.filters.partitioned.shard import Exchange, Shard
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.items import with_items
 from activebroker.node.inputs import InletClosed
 from activebroker.protocol.requests import Derive, Move, Subscribe, SwitchChannel, Unsubscribe
-from activebroker.protocol.specs import Partitioning, Since
+from activebroker.protocol.specs import Partitioning, Since, of_shard
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import code, json_filters
 from activebroker.simulation.jobs.chain import Chain
@@ -111,7 +111,9 @@ class Readers:
         self._programs, self._users, self._world = programs, programs.users, programs.world
         self._chain, self._job = chain, chain.job
         self.written: list[Batch] = []  # by the sink, in the order of its commits
-        self.stores = [Store(self.written) for _ in range(self._job.shards or 1)]
+        self._followed = chain.shards if self._job.follows else []
+        count = len(self._followed) or self._job.shards or 1
+        self.stores = [Store(self.written) for _ in range(count)]
         self._last_host = SINK_NAMES[self._world.options.sinks - 1]
         self._switching: Reader | None = None
 
@@ -135,7 +137,7 @@ class Readers:
             yield from self._open_in_zones()
         if switches:
             allowed = [combine(Property.SWITCH, *each.properties) for each in chain.links]
-            del allowed[chain.depth :]
+            del allowed[chain.depth - bool(chain.shards) :]
             self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
         for number, narrow in enumerate(self._job.crowd):
             depth, name = narrow.depth % (chain.depth + 1), ""
@@ -174,7 +176,7 @@ class Readers:
                 self._world.systems[shard.sibling(number).name if shard else SINK] = store
             yield from self.add_sink()
             since = self._world.env.now if has_begun else ALWAYS
-            by_key = bool(shard and shard.exchanges[0].key)
+            by_key = bool(shard and any(each.key for each in shard.exchanges))
             self.all.append(Reader("the sink", depth, since, lambda: self.written, by_key=by_key))
         is_late = has_begun or (job.sink and job.live < depth)
         yield from self._subscribe(self._last_host, depth, is_late)
@@ -184,7 +186,15 @@ class Readers:
         at = CONSUMER if is_local else chain.brokers(self._world.random.randrange(4))[0]
         envelope, spec = code.sink(chain.type_at(chain.depth)), connector(SINK, not is_local)
         body = Derive(chain.name_at(chain.depth), SINK, envelope, at, "", sink=spec)
-        if (shard := self._first_shard()) is not None:
+        if (shard := self._first_shard()) is not None and self._followed:
+            for above in self._followed:
+                own = shard.sibling(above.number)
+                (at,), sink = chain.brokers(self._world.random.randrange(4)), of_shard(spec, own)
+                yield from chain.add(
+                    Derive(above.name, own.name, envelope, at, "", sink=sink, shard=own)
+                )
+            return
+        if shard is not None:
             places = chain.brokers(self._world.random.randrange(64), shard.count)
             spread = Partitioning(places, shard.count)
             body = replace(body, at=places[0], shard=shard, partitioning=spread)
@@ -192,8 +202,14 @@ class Readers:
 
     def _first_shard(self) -> Shard | None:
         job, type = self._job, self._chain.type_at(len(self._job.links))
-        key = ("group",) if job.by_key and can_hash(type, ("group",)) else ()
+        key = ("group",) if job.by_key and self._has_groups(type) else ()
+        if self._followed:
+            return Shard(SINK, 0, len(self._followed))
         return Shard(SINK, 0, job.shards, (Exchange(key),)) if job.shards else None
+
+    @staticmethod
+    def _has_groups(type: EventType) -> bool:
+        return (type.is_dict or "group" in type.field_names) and is_hashable(type, ("group",))
 
     def ensure_one(self) -> Script[None]:
         """Somebody has to see the last events."""
@@ -304,7 +320,10 @@ class Readers:
         consumer.switching = not succeeded((yield from self._programs.ask(host, body)))
 
     def move_sink(self, step: Step) -> Script[None]:
-        if SINK in self._chain.channels and not self._job.in_programs:
+        if (
+            any(each.partition("/")[0] == SINK for each in self._chain.channels)
+            and not self._job.in_programs
+        ):
             to, *others = self._chain.brokers(step.place, len(self.stores))
             patience = self._world.options.patience
             yield from self._programs.attempt(Move(SINK, to, "", patience, tuple(others)))

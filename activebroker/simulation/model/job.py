@@ -92,6 +92,7 @@ class Link:
     # In place of a tumbling window's final results, or of a pattern.
     variant: Literal["", "early", "sliding", "range", "deduplicate"] = ""
     late: Literal["event", "window"] = "event"
+    shards: int = 0  # only of the last link, which then is never changed
 
     @property
     def depends_on_places(self) -> bool:
@@ -166,6 +167,7 @@ class Job:
     elastic: bool = False  # their number follows that of their brokers
     shards: int = 0  # of its sink
     by_key: bool = False  # they divide the groups, if the results have those; else the suppliers
+    follows: bool = False  # each of them takes one shard of the last link instead
 
     @property
     def tables(self) -> list[str]:

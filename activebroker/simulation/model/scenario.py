@@ -75,6 +75,7 @@ Do = Literal[
     "revoke",
     "publish once",
     "move sink",
+    "move shards",
     "change table",
     "move table",
     "move narrow",
