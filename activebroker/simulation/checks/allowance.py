@@ -6,6 +6,7 @@ gets an excuse by its cause, and only if the run had that failure.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from itertools import accumulate
@@ -37,6 +38,7 @@ from activebroker.simulation.world.world import World
 LONG = 10.0  # seconds of a timeout that no move uses up where nothing fails
 SLOW = 0.2  # seconds of delay of which late frames take ten times as much
 EXCUSED = "excused: "  # before an excuse, among the counts of a run
+_SHARD = re.compile(r"/\d+of\d+$")
 # Users of a scenario ask for things at random; these are refused without any fault.
 _MISTAKES = (
     Cause.CLOSED,
@@ -188,7 +190,7 @@ class Allowance:
         inputs, found = self._inputs(), [self._channel_of(step)]
         for name in found:
             found += [each for each in inputs.get(name, ()) if each not in found]
-        return set(found)
+        return {*found, *(_SHARD.sub("", each) for each in found)}  # costs name the whole step
 
     def _channel_of(self, step: str) -> str:
         """The name of a step begins with that of its channel."""

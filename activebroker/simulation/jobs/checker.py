@@ -183,9 +183,7 @@ class Checker:
     def _read(self, reader: Reader) -> Iterator[str]:
         got = []
         for number, batch in enumerate(reader.batches()):
-            supplier = supplier_in(batch.supplier)
-            for shard in self._chain.shards:  # their union puts these before the names
-                supplier = supplier.removeprefix(f"{shard.name}/")
+            supplier = self._undivided(supplier_in(batch.supplier))
             for content in self._contents(reader, number, batch):
                 reading = as_reading(content)
                 got.append(Row(reading.n, reading.group, reading.trace, supplier))
@@ -199,6 +197,12 @@ class Checker:
             yield from self._undecided(reader)
         else:
             yield from self._accounted(reader, got)
+
+    def _undivided(self, supplier: str) -> str:
+        """Without the name of a shard, which the union of the shards puts before it."""
+        for shard in self._chain.shards:
+            supplier = supplier.removeprefix(f"{shard.name}/")
+        return supplier
 
     def _positions(self, reader: Reader) -> Iterator[str]:
         """The store has each event at the position at which it was read."""
@@ -372,7 +376,8 @@ class Checker:
                 may = bool(gap.consumer) and not gap.repeated and self._losses.was_away(own)
             else:
                 may = gap.cause == Cause.SUPPLIER_AWAY and own.host in self._world.deaths
-            is_named = gap.supplier in ("", row.supplier, own.name) and not origin.is_last
+            is_named = self._undivided(gap.supplier) in ("", row.supplier, own.name)
+            is_named &= not origin.is_last
             if may and is_named and (seq is None or gap.covers(gap.supplier, seq)):
                 return True
         return False
