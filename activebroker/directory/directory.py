@@ -257,7 +257,7 @@ class Directory:
         )
         self._pipelines = Applier(
             *(context, wiring, queue, teardown, self._checkpoints, placement, self._moves),
-            *(self._derivations, self._upgrades, self._sources, self._obstacles.of),
+            *(self._derivations, self._upgrades, self._sources, self._obstacle_of),
             *(self._pools, self._at_readers),
         )
         self._watermarks = Watermarks(context, wiring, self._sources, self._resumption)
@@ -623,7 +623,11 @@ class Directory:
             closings = map(CloseChannel, self._pools.names(body.pool))
             obstacles = [self._obstacle(each) for each in closings]
             return lambda: next(filter(None, (each() for each in obstacles)), None)
-        return partial(self._obstacles.of, body)
+        return partial(self._obstacle_of, body)
+
+    def _obstacle_of(self, body: ChangeRequest) -> str | None:
+        changed = [body.channel] if isinstance(body, Reconfigure) else []
+        return self._obstacles.of(body) or self._at_readers.obstacle(changed)
 
     def told(self, source: str, body: ToDirectory) -> None:
         """Take news from a node. One that has left continues for a while, and its filters are

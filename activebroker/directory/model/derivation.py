@@ -107,6 +107,8 @@ class Recovery:
     stretches: dict[str, list[Stretch]] = field(default_factory=dict)
     loaded: dict[str, int] = field(default_factory=dict)
     unsupplied: dict[str, float] = field(default_factory=dict)  # since when stretches have been
+    # Of a step at readers, by partition: the outlet whose events have made its last dead letter.
+    failed_at: dict[str, int] = field(default_factory=dict)
     # Of a filter at devices; see `engine/device_filters.py`.
     generation: int = 0  # tells its checkpoints from those of earlier filters and earlier stays
     moved_as: Envelope | None = None  # the version that has made `start`, before it came to them

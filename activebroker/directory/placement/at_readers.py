@@ -28,6 +28,7 @@ from activebroker.directory.model.graph import origins
 from activebroker.directory.model.names import central_brokers
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.placement.moves import Moves
+from activebroker.directory.recovery import reread_letters
 from activebroker.filters import Envelope
 from activebroker.protocol.specs import Offsets
 from activebroker.protocol.versions import SHARDS
@@ -67,6 +68,7 @@ class ReaderPlacement:
         self._context, self._graph = context, context.graph
         self._queue, self._moves, self._sources, self._whole = queue, moves, sources, whole
         self._returns: dict[Derived, _Return] = {}
+        self._holds_up = False
 
     def gather(self, steps: Iterable[Derived], patience: float) -> Change[None]:
         """Bring those of these steps to one place that are at readers, with such steps below them.
@@ -88,8 +90,25 @@ class ReaderPlacement:
             yield from self.gather([channel], patience)
         yield from change
 
+    def obstacle(self, names: Iterable[str]) -> str | None:
+        """What a change of these steps waits for: the new code must not get an event again that is
+        a dead letter of the old."""
+        for step in map(self._graph.channels.get, names):
+            if isinstance(step, Derived) and step.suits_readers:
+                failed = reread_letters.of_earlier_readers(self._context, step)
+                if failed and not self._sources.has_committed(step.root, failed):
+                    self._holds_up = True
+                    return (
+                        f"A source has yet to read again the events on which {step.name!r} has "
+                        "failed (resume it, if it is paused)"
+                    )
+        return None
+
     def review(self) -> None:
         """Move the steps that belong beside readers there, when that is safe."""
+        if self._holds_up:  # a commit is no change, so the queue does not look by itself
+            self._holds_up = False
+            self._queue.go_on()
         known, self._returns = self._returns, {}
         for root in self._sources.divided_roots():
             for step in filter(_is_away, self._below(root)):

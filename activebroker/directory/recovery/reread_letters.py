@@ -14,7 +14,7 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.persistence.format import FAILED_UP_TO
 from activebroker.protocol.letters import Failed, Letter
-from activebroker.protocol.specs import NOWHERE, Offset
+from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 
 
 def without_repeats(
@@ -41,5 +41,19 @@ def without_repeats(
         highest[letter.supplier] = max(letter.seq, highest.get(letter.supplier, -1))
     for name, seq in highest.items() if is_final else ():
         records.put(FAILED_UP_TO, channel.name, name, encode((streams[name], seq)))
+        if (own := root.outlet(name)) is not None:
+            channel.recovery.failed_at[name] = own.id
     left = (replace(e, count=e.count - len(e.letters) + len(own), letters=own) for e, own in new)
     return [each for each in left if each.count]
+
+
+def of_earlier_readers(context: Context, channel: Derived) -> Offsets:
+    """By partition, the offset after its last dead letter, unless its present reader has read that
+    event."""
+    found: Offsets = {}
+    for name, value in context.records.of(FAILED_UP_TO, channel.name).items():
+        own = channel.root.outlet(name)
+        if own is None or own.id != channel.recovery.failed_at.get(name):
+            stream, seq = decode(value, type=Offset)
+            found[name] = stream, seq + 1
+    return found

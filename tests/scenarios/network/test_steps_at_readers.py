@@ -8,10 +8,11 @@ from test_letters_in_crashes import mend
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.protocol.letters import ReadLetters
-from activebroker.protocol.requests import Subscribe
+from activebroker.protocol.requests import Reconfigure, Subscribe
+from activebroker.protocol.sources import ChangeSource
 from activebroker.protocol.specs import Had
 from activebroker.simulation.actors.dead_letters import Choosy
-from activebroker.simulation.model.filters import All
+from activebroker.simulation.model.filters import All, envelope_of
 from activebroker.simulation.model.job import Job, Link
 from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 from activebroker.simulation.run import run
@@ -30,6 +31,7 @@ def disturb(scene, how):
         scene.net.crash("dallas")
 
 
+@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("how", ["crash", "leave", "move"])
 def test_events_and_dead_letters_come_once_when_readers_restart(how, seed):
@@ -60,11 +62,13 @@ def play(links, steps, faults=(), **options):
     return run(Scenario(0, setting, tuple(steps), tuple(faults), job), record=False)
 
 
+@pytest.mark.slow(ci=True)
 def test_a_new_filter_with_state_below_such_a_step_at_a_device_runs_at_one_place():
     links = UPPER, Link("count", at_supplier=True)
     assert not play(links, [Step(0.0, "publish", choice=3, times=3)], **DEVICE).violations
 
 
+@pytest.mark.slow(ci=True)
 def test_a_restarted_device_does_not_wait_for_output_that_a_subscription_has_had():
     steps = [Step(1.0, "publish", choice=5, times=15, over=0.01), Step(17.0, "publish", choice=5)]
     faults = [Fault(1.7, "crash", 3, seconds=14.0, again=True)]
@@ -85,6 +89,7 @@ def test_a_subscription_that_rejoins_does_not_get_again_what_readers_repeat():
     assert records_in(intake.batches) == [each for each in scene.due() if each[1] >= 4]
 
 
+@pytest.mark.slow(ci=True)
 def test_after_a_restart_the_readers_wait_for_the_subscriptions_of_such_a_step():
     steps = [Step(at, "publish", choice=3, times=6) for at in (0.5, 2.0)]
     faults = [Fault(1.5, "outage", seconds=0.5, both=True, again=False)]
@@ -108,3 +113,23 @@ def test_a_step_neither_changes_at_readers_nor_returns_there_while_a_device_is_a
     device.open("east", events=2)
     scene.net.run_for(5.0)
     assert scene.derived(step).at == "supplier"
+
+
+def test_a_change_waits_until_the_events_of_dead_letters_are_not_read_again():
+    scene = Divided()
+    scene.add_source("dallas")
+    step = scene.derive(Choosy, "supplier")
+    sink, errors = scene.subscribe("west", step), ReadLetters(step, 0)
+    scene.append(1)  # it fails on the first record of each partition
+    while len(scene.ask("west", errors).letters) < 3:
+        pass
+    assert not any(scene.topic.committed.values())
+    scene.net.kill("dallas")
+    scene.ask("west", ChangeSource("x", "in", paused=True))
+    scene.net.run_for(FOUND_LOST)
+    change = scene.begin("west", Reconfigure(step, envelope_of(Choosy, ()), "west", 20.0))
+    scene.net.run_for(1.0)
+    scene.ask("west", ChangeSource("x", "in", paused=False))
+    scene.net.run_for(8.0)
+    assert change.done and change.error is None
+    assert not sink.traces and len(scene.ask("west", errors).letters) == 3
