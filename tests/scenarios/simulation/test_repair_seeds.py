@@ -13,11 +13,13 @@ from activebroker.simulation.model.scenario import Fault
 from activebroker.simulation.run import run
 from activebroker.simulation.seeds import scenario_of
 
+DIVIDED = Feature.READERS, Feature.SHARDS, Feature.SINK_SHARDS
+
 
 def repaired_runs():
     """The outcomes of jobs whose only fault has stopped a filter above a sink."""
     for seed in range(9_230_000, 9_230_010):
-        job = scenario_of(seed, [Feature.DATA, Feature.SINK])
+        job = scenario_of(seed, [Feature.DATA, Feature.SINK], DIVIDED)
         stop = Fault(at=0.3 * job.length, do="fail", host=0)
         outcome = run(replace(job, faults=(stop,)), record=False)
         if outcome.counts.get("stopped filters repaired"):
