@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from activebroker.core.errors import PatternOverflow, TooManyKeys
-from activebroker.filters.event_time.operator import Context, Operator
+from activebroker.filters.event_time.operator import Context, Operator, Owns
 from activebroker.filters.event_time.ordered import Ordered
 from activebroker.filters.event_time.timescale import LAST_NUMBER, Time
 from activebroker.filters.filter import truth
@@ -212,6 +212,12 @@ class Matcher:
                 its.held = [each for each in its.held if each[1][0] <= time]
                 if not its.open:
                     del keys[key]
+        self._set_timers()
+
+    def keep_keys(self, owns: Owns) -> None:
+        for some in [list(self._keys)] if self._stored is None else self._stored.revise():
+            for key in itertools.compress(some, ~owns(some)):
+                del self._keys[key]
         self._set_timers()
 
     def snapshot(self) -> Any:

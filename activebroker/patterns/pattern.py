@@ -67,6 +67,7 @@ class Pattern(Operator):
         default counts only the keys that cannot leave memory.
     """
 
+    __divides_state__ = True
     __chose_max_keys__ = False
     __not_identity__ = ("__chose_max_keys__",)  # stored patterns lack it
 

@@ -103,6 +103,7 @@ class Aggregate(Operator):
     `Channel.upgrade` may add aggregates, which are None in the windows that are open by then.
     """
 
+    __divides_state__ = True
     __emit_every__: float | None = None
     _analysis: tuple[str, bool] | None = None  # of `where`: its predicate, and if that is exact
     # `Lineage.parts`, after an upgrade. It is the channel's, so `derive` does not compare it.

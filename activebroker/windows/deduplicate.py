@@ -26,6 +26,7 @@ from activebroker.filters.event_time.operator import (
     IsOpen,
     Key,
     Operator,
+    Owns,
     key_function_of,
 )
 from activebroker.filters.event_time.ordered import Ordered
@@ -106,7 +107,7 @@ class Deduplicate(Operator):
 
     __counts_all__ = False  # `max_open` was given, with the value of its default
     __not_identity__ = ("__counts_all__", "__late__")
-    __only_selects__ = True
+    __only_selects__ = __divides_state__ = True
 
     def __new__(cls, **arguments: Any) -> Any:
         made = super().__new__(cls)
@@ -260,6 +261,10 @@ class _FirstEngine(Engine):
         super().rewind(time)
         self._ends = None
 
+    def keep_keys(self, owns: Owns) -> None:
+        super().keep_keys(owns)
+        self._ends = None
+
     def save(self) -> dict[str, Any]:
         return super().save() | ({"grace": self._store.grace} if self._store.grace else {})
 
@@ -352,6 +357,9 @@ class _Deduplication:
 
     def rewind(self, time: Time) -> None:
         self._engine.rewind(time)
+
+    def keep_keys(self, owns: Owns) -> None:
+        self._engine.keep_keys(owns)
 
     def snapshot(self) -> Any:
         return self._engine.snapshot(self._layout)

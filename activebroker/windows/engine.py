@@ -11,6 +11,7 @@ import numpy as np
 
 from activebroker.core.errors import TooManyKeys
 from activebroker.events.small_batch import Ints
+from activebroker.filters.event_time.operator import Owns
 from activebroker.filters.event_time.timescale import Time, Times
 from activebroker.filters.runners.late_events import ClosedWindow
 from activebroker.filters.state.format import loads
@@ -290,6 +291,13 @@ class Engine:
     def rewind(self, time: Time) -> None:
         for table in self._tables.values():
             table.revise(lambda windows: windows.take(windows.start <= time))
+
+    def keep_keys(self, owns: Owns) -> None:
+        def kept(store: Store, windows: Windows) -> Windows:
+            return windows.take(owns(store.owners(windows.key.tolist())))
+
+        for table in self._tables.values():
+            table.revise(partial(kept, table.store))
 
     def snapshot(self, layout: Any, more: Mapping[str, Any] | None = None) -> Snapshot:
         """The state of an operator that has this engine, and `more` parts."""

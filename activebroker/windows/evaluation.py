@@ -13,7 +13,7 @@ import numpy as np
 from activebroker.core.errors import EventRefused, LateEvent, error_line
 from activebroker.events import ANY, EventType, piecewise, sketch
 from activebroker.events.small_batch import Ints
-from activebroker.filters.event_time.operator import Context, Results
+from activebroker.filters.event_time.operator import Context, Owns, Results
 from activebroker.filters.event_time.ordered import SKIPPED, Ordered, StreamNames
 from activebroker.filters.event_time.timescale import Mask, Time, Times, TimeScale
 from activebroker.filters.state.parts import parts_in
@@ -392,6 +392,9 @@ class Aggregation:
 
     def rewind(self, time: Time) -> None:
         self._engine.rewind(time)
+
+    def keep_keys(self, owns: Owns) -> None:
+        self._engine.keep_keys(owns)
 
     def snapshot(self) -> Any:
         return self._engine.snapshot(self._layout)

@@ -12,13 +12,14 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain, pairwise, repeat
+from itertools import chain, compress, pairwise, repeat
 from operator import getitem, is_not
 from typing import Any
 
 import numpy as np
 
 from activebroker.events.small_batch import Ints
+from activebroker.filters.event_time.operator import Owns
 from activebroker.filters.event_time.timescale import Time, Times, TimeScale
 from activebroker.windows.engine import Engine, Limit
 from activebroker.windows.fields import Array, Values, objects
@@ -268,6 +269,11 @@ class SlidingEngine(Engine):
             return windows.take(np.fromiter(map(bool, windows.states[-1][0]), np.bool_))
 
         self._table.revise(rewound)
+
+    def keep_keys(self, owns: Owns) -> None:
+        are_own = owns([key for _, _, key in self._peers])
+        self._peers, self._moving = list(compress(self._peers, are_own)), {}
+        super().keep_keys(owns)
 
 
 def _kept(part: Part) -> Part:

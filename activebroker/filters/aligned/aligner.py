@@ -476,6 +476,19 @@ class Aligner:
             merge.watermark = time
         return was_beyond
 
+    def keep_rows(self, rows_of: Callable[[Batch], Ints | None]) -> None:
+        """Keep only some rows of each batch that waits; None stands for all."""
+
+        def kept(run: Run) -> Run | None:
+            if run.batch is None or (rows := rows_of(run.batch)) is None:
+                return run
+            return _part_of(run, rows) if len(rows) else None
+
+        for room in (self._waiting, self._later):
+            for name in list(room.suppliers):
+                room.trim(name, kept)
+        self.parked = list(filter(None, map(kept, self.parked)))
+
     def close(self) -> None:
         self._waiting.close()
         self._later.close()
@@ -613,10 +626,10 @@ def _rises(times: Times, after: Time | None) -> bool:
 
 
 def _part_of(run: Run, rows: Ints) -> Run:
-    assert run.batch is not None and run.marks is not None
-    verdicts = None if run.verdicts is None else run.verdicts[rows]
+    assert run.batch is not None
+    marks, verdicts = (None if each is None else each[rows] for each in (run.marks, run.verdicts))
     batch = _rows_of(run.batch, rows)
-    return replace(run, keys=run.keys[rows], batch=batch, marks=run.marks[rows], verdicts=verdicts)
+    return replace(run, keys=run.keys[rows], batch=batch, marks=marks, verdicts=verdicts)
 
 
 def _rows_of(batch: Batch, rows: Ints) -> Batch:

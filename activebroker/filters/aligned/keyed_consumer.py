@@ -19,7 +19,7 @@ from activebroker.filters.runners.keyed_runner import KeyedRunner, keyed_runner
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.output_order import AlignedStream
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
-from activebroker.filters.runners.runner import SHARED
+from activebroker.filters.runners.runner import SHARED, KeyShare
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 
@@ -57,6 +57,10 @@ class AlignedKeyedRunner(AlignedRunner):
     def reconfigure(self, payload: Payload, envelope: Envelope) -> None:
         self._keyed.reconfigure(payload, envelope)
         self._envelope = envelope
+
+    def keep_keys(self, shard: KeyShare) -> None:
+        super().keep_keys(shard)
+        self._keyed.keep_keys(shard)
 
     def close(self) -> None:
         super().close()

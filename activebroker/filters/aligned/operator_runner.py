@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
-from typing import Any
+from functools import cached_property, partial
+from typing import Any, cast
 
 import numpy as np
 
@@ -24,6 +24,7 @@ from activebroker.filters.aligned.replays import Replays
 from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Timing
 from activebroker.filters.aligned.waiting import LATE, TIMELESS, Run
 from activebroker.filters.event_time.absent_fields import AbsentFields
+from activebroker.filters.event_time.operator import DivisibleEvaluation, Owns
 from activebroker.filters.event_time.ordered import Ordered, Verdicts
 from activebroker.filters.event_time.timescale import Time, Times, values_of
 from activebroker.filters.event_time.unequal_keys import UnequalKeys
@@ -32,7 +33,7 @@ from activebroker.filters.runners.fast_paths import sketch_of
 from activebroker.filters.runners.late_events import LateEvents, why_late
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import RunResult
-from activebroker.filters.runners.runner import FilterRunner
+from activebroker.filters.runners.runner import FilterRunner, KeyShare
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.format import dumps, loads
@@ -96,6 +97,14 @@ class OperatorRunner(AlignedRunner):
     def succeed(self, old: FilterRunner, migration: Migration) -> None:
         super().succeed(old, migration)
         self._absent.saw_all = False
+
+    def keep_keys(self, shard: KeyShare) -> None:
+        super().keep_keys(shard)
+        fields = operator_of(self.payload).key_fields("")
+        owns = partial(shard.owns, fields=fields if len(fields) > 1 else fields[0])
+        for lane in self._lanes.values():
+            assert isinstance(lane.consumer, EvaluationConsumer)
+            lane.consumer.keep_keys(owns)
 
     def note_unwanted(self, versions: Mapping[str, tuple[Envelope, Envelope]]) -> None:
         if operator_of(self.payload).__where__() is None:
@@ -296,6 +305,10 @@ class EvaluationConsumer:
 
     def rewind(self, time: Time) -> None:
         self._evaluator.evaluation.rewind(time)
+
+    def keep_keys(self, owns: Owns) -> None:
+        with self._runner.payload.namespace.in_use():
+            cast("DivisibleEvaluation", self._evaluator.evaluation).keep_keys(owns)
 
     def close(self) -> None:
         self._evaluator.close()

@@ -39,7 +39,7 @@ from activebroker.filters.event_time.unit_check import UnitCheck
 from activebroker.filters.runners.join_runner import Parents
 from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
-from activebroker.filters.runners.runner import SHARED, FilterRunner
+from activebroker.filters.runners.runner import SHARED, FilterRunner, KeyShare
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.blocks import of_stream
@@ -509,6 +509,10 @@ class AlignedRunner(FilterRunner):
         for lane in self._lanes.values():
             if lane.aligner.rewind(time):
                 lane.consumer.rewind(time)
+
+    def keep_keys(self, shard: KeyShare) -> None:
+        for lane in self._lanes.values():
+            lane.aligner.keep_rows(shard.rows)
 
     def snapshot(self) -> dict[str, bytes]:
         def save(lane: Lane) -> bytes:

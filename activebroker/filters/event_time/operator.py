@@ -29,6 +29,7 @@ from predicate_extract.algebra.projection import Projection
 Key = str | Sequence[str] | Callable[[Any], object] | None
 Inputs = Mapping[str, EventType]  # by parent, in the order of `derive`; a single one is ""
 Added = dict[str, int]  # by part of the state: the upgrade that has added it, or 0
+Owns = Callable[[list[Any]], Mask]  # which of some keys a shard has
 IsOpen = Callable[[Times, Times], Mask]  # takes the times of stragglers, and their places
 BY_WINDOW = "window", "default"  # values of `__late__`
 NONDETERMINISTIC = "__nondeterministic__"  # an attribute of an operator with `deterministic=False`
@@ -86,6 +87,13 @@ class Evaluation(Protocol):
         """Continue from a snapshot, perhaps one of the version before. Raises PayloadRefused."""
 
 
+class DivisibleEvaluation(Evaluation, Protocol):
+    """That of an operator which `__divides_state__`."""
+
+    def keep_keys(self, owns: Owns) -> None:
+        """Drop the other keys, without results."""
+
+
 @dataclass(frozen=True)
 class Context:
     """What an evaluation is made for. The types have the classes that the operator's code knows."""
@@ -108,6 +116,7 @@ class Operator(FIFOFilter[Any]):
     shared: ClassVar[bool] = True
     # The option `late`, or "default". Stored filters that lack it judge each event by its own time.
     __late__ = ""
+    __divides_state__: ClassVar[bool] = False  # its evaluation is a `DivisibleEvaluation`
 
     def __init__(
         self,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 import numpy as np
@@ -21,7 +21,8 @@ from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.placeholders import is_placeholder
 from activebroker.filters.event_time.progress import Tracking, is_progress
-from activebroker.filters.partitioned.column_hash import hashes_of
+from activebroker.filters.event_time.timescale import Mask
+from activebroker.filters.partitioned.column_hash import hashes_of, hashes_of_keys
 
 Key = tuple[str, ...]  # fields; without any, the supplier
 
@@ -61,6 +62,16 @@ class Shard(msgspec.Struct, frozen=True):
         if key := next(keys, ()):
             return (hashes_of(batch, key) % np.uint64(self.count)).astype(np.int64)
         return np.full(len(batch), owner_of(supplier_in(batch.supplier), self.count))
+
+    def owns(self, keys: Sequence[Any], fields: str | Sequence[str]) -> Mask:
+        """Which keys of a state are its own. A key is the value of one field, or a tuple with those
+        of several, among which are the fields of the exchange."""
+        if isinstance(fields, str):
+            columns = [keys]
+        else:
+            columns = [[key[n] for key in keys] for n in map(fields.index, self.exchanges[0].key)]
+        found: Mask = hashes_of_keys(columns) % np.uint64(self.count) == self.number
+        return found
 
     def takes(self, stream: str) -> bool:
         """Whether it may have events of a stream."""

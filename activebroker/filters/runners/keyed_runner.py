@@ -26,7 +26,7 @@ from activebroker.filters.runners.migration import Migration
 from activebroker.filters.runners.migration_ahead import MigrationAhead
 from activebroker.filters.runners.output_order import AlignedStream
 from activebroker.filters.runners.results import NO_CONTEXT, RunContext, RunResult
-from activebroker.filters.runners.runner import SHARED, FilterRunner
+from activebroker.filters.runners.runner import SHARED, FilterRunner, KeyShare
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
 from activebroker.filters.state.blocks import in_stream
@@ -302,6 +302,10 @@ class KeyedRunner(FilterRunner):
     def rewind_to(self, time: Time) -> None:
         for stream in (each for each in self._streams.values() if each.newest is not None):
             stream.rewind(self._keys.scale.value_like(time, stream.newest))
+
+    def keep_keys(self, shard: KeyShare) -> None:
+        for stream in self._streams.values():
+            stream.keep_keys(partial(shard.owns, fields=self._cls.key))
 
     def _states(self) -> Iterator[dict[str, Any]]:
         self._result = RunResult()

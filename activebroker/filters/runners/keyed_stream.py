@@ -11,7 +11,7 @@ import heapq
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
-from itertools import starmap, takewhile
+from itertools import compress, starmap, takewhile
 from typing import Any
 
 from activebroker.core.combinations import Feature, check
@@ -21,7 +21,7 @@ from activebroker.filters.attributes import shown_state, state_of
 from activebroker.filters.event_time.jumps import confirmed
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.event_time.shifts import earliest, shifted
-from activebroker.filters.event_time.timescale import FOR_EVER
+from activebroker.filters.event_time.timescale import FOR_EVER, Mask
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.key_selector import Keys, in_utc, normal
 from activebroker.filters.keyed import KeyedFilter, lateness_of, most_keys, ttl_of, watermark_of
@@ -509,6 +509,15 @@ class KeyedStream:
         if (each := self.table.find(key)) is not None:
             self.table.remove(key)
             self._agenda.outdated(len(each._keyed_timers or ()))
+
+    def keep_keys(self, owns: Callable[[list[Any]], Mask]) -> None:
+        """Drop the other keys, without their hooks."""
+        for some in self.table.scan():
+            keys = [each.key for each in some]
+            self.table.fetch(others := list(compress(keys, ~owns(keys))))
+            for key in others:
+                self.discard(key)
+            self.table.flush()
 
     def _next(self) -> int:
         self._numbers += 1

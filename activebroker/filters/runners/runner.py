@@ -11,7 +11,9 @@ from typing import Any, Protocol, Self
 from activebroker.core.errors import EventRefused, InvalidFilter, LimitExceeded
 from activebroker.events import JSON, Batch, Event, EventType, build_batch, piecewise, sketch
 from activebroker.events.json_values import json_result
+from activebroker.events.small_batch import Ints
 from activebroker.filters.attributes import note_start, shown_state, state_of
+from activebroker.filters.event_time.timescale import Mask
 from activebroker.filters.filter import (
     CURRENT,
     FIFOFilter,
@@ -66,6 +68,13 @@ class Runner(Protocol):
     def restore(self, states: dict[str, bytes]) -> None: ...
     def reconfigure(self, payload: Payload, envelope: Envelope) -> None: ...
     def close(self) -> None: ...
+
+
+class KeyShare(Protocol):
+    """The events and the keys of a `Shard`."""
+
+    def rows(self, batch: Batch) -> Ints | None: ...
+    def owns(self, keys: Sequence[Any], fields: str | Sequence[str]) -> Mask: ...
 
 
 class FilterRunner:
@@ -440,6 +449,10 @@ class FilterRunner:
     def rewind(self, to: Any) -> None:
         """Set the watermark back; see `Channel.reset_watermark`. Raises InvalidFilter."""
         raise InvalidFilter(f"{self._name} has no watermark.")
+
+    def keep_keys(self, shard: KeyShare) -> None:
+        """Drop the state of the keys that other shards have."""
+        raise InvalidFilter(f"{self._name} has no keys.")
 
     def _states(self) -> Iterable[dict[str, Any]]:
         return [state_of(each) for each in self._instances.values()]
