@@ -333,6 +333,7 @@ class SnapshotStage(Struct, frozen=True):
     last: bool = False  # the filter runs no more here
     # Whether those who may get the snapshot read a state store. None: they do if one has before.
     runs: bool | None = None
+    completes: bool = False  # a sink also completes its output, as at its end
 
 
 class RestoreStage(Struct, frozen=True):

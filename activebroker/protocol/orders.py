@@ -307,6 +307,9 @@ class ChangeStage(Request, frozen=True):
     # `KeepStage`. The directory restarts the filter from that checkpoint.
     pauses: bool = False
     donor: int = 0  # a paused stage at the same node, which makes the new state from its own
+    # With `pauses`: other steps continue its work. So its subscribers have all its output by then,
+    # and a sink has completed its output.
+    drains: bool = False
 
     answer = bool | str
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from activebroker.events import TypeDescription
 from activebroker.filters import Envelope
-from activebroker.filters.partitioned.shard import Shard
+from activebroker.filters.partitioned.shard import Key, Shard
 from activebroker.protocol.pools import PoolSpec
 from activebroker.protocol.sources import Readers
 from activebroker.protocol.specs import ConnectorSpec, LogSpec, Partitioning, Since
@@ -111,6 +111,17 @@ class Running(msgspec.Struct, frozen=True):
     half: str = ""  # the channel of `step.partial`
     obstacle: str = ""  # why the pipeline that asks cannot have it
     closed_parents: tuple[str, ...] = ()  # see `FilterInfo`
+    children: tuple[str, ...] = ()  # the channels that are derived from it
+    letters: int = 0  # dead letters that it keeps, and that no sink takes
+
+
+class Heir(msgspec.Struct, frozen=True):
+    """How a new shard continues the work of a step that the same revision removes."""
+
+    predecessor: str
+    # The fields of its input by which its state is divided. Empty: by supplier. None: it has none.
+    key: Key | None = None
+    envelope: Envelope | None = None  # the predecessor's next version, if the code changes too
 
 
 class PipelineInfo(msgspec.Struct, frozen=True):

@@ -26,7 +26,7 @@ from activebroker.protocol.letters import (
 )
 from activebroker.protocol.members import AccessRequest
 from activebroker.protocol.migrations import MigrateAhead
-from activebroker.protocol.pipelines import PipelineInfo, Revision
+from activebroker.protocol.pipelines import Heir, PipelineInfo, Revision
 from activebroker.protocol.pools import AwaitPool, PoolSpec, SyncPools
 from activebroker.protocol.sources import (
     AddSource,
@@ -345,7 +345,7 @@ class ApplyPipeline(Request, frozen=True):
     replaced: tuple[str, ...] = ()  # steps that are removed, and then added
     moved: tuple[str, ...] = ()  # steps that go to the place which the revision names
     resized: tuple[str, ...] = ()  # tables that keep their rows, with another `max_bytes`
-    heirs: dict[str, str] = {}  # new shards, each with the removed step whose keys it takes over
+    heirs: dict[str, Heir] = {}  # the new shards that take over keys of removed steps
 
 
 class Offload(Request, frozen=True):

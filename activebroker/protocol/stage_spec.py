@@ -85,6 +85,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     missing: tuple[str, ...] = ()  # modules that its present place lacks too
     counted: Offsets = {}  # its output at suppliers that were away when it left them
     has_feed: bool = False  # a sink takes its dead letters
+    inherits: Shard | None = None  # with a `successor`: the new state has only this shard's keys
 
     @property
     def known_as(self) -> str:

@@ -189,6 +189,7 @@ class StoppedUpgrades:
         state = {} if channel.checkpoint is None or donor else channel.checkpoint.state
         stage = PlacedStage(id, node, stream=self._graph.stream(id))
         spec = stage_spec(channel, stage, True, Checkpoint(state, {}, {}))
+        spec = structs.replace(spec, inherits=change.inherits)
         order = ChangeStage(id, change.id, change.envelope, {}, {}, donor=donor)
         try:
             yield [(node, Deploy(structs.replace(spec, successor=change.envelope)))]

@@ -135,6 +135,7 @@ class Next:
     node: str = ""  # of that stage
     is_joint: bool = False  # with other filters: that `state` waits until all have theirs
     state: dict[str, State] | None = None
+    inherits: Shard | None = None  # see `StageSpec`
 
 
 class Staged:

@@ -110,12 +110,17 @@ class Graph:
 
     def shards(self, whole: str) -> list[Derived]:
         """The shards of the step that users know by this name, in their order. They are closed ones
-        only if no open channel has the name."""
+        only if no open channel has the name. New shards count once their predecessors have
+        ended."""
         found = [each for each in self.channels.under((_SHARD, whole)) if isinstance(each, Derived)]
         other = self.channels.get(whole)
-        if any(not each.closed for each in found) or (other is not None and not other.closed):
+        is_open = other is not None and not other.closed
+        if is_open and isinstance(other, Derived) and not other.definition.gathers:
+            return []
+        if is_open := is_open or any(not each.closed for each in found):
             found = [each for each in found if not each.closed]
-        count = max((each.shard.count for each in found if each.shard), default=0)
+        counts = (each.shard.count for each in found if each.shard)
+        count = (min if is_open else max)(counts, default=0)
         own = {
             each.shard.number: each for each in found if each.shard and each.shard.count == count
         }

@@ -50,6 +50,7 @@ from activebroker.directory.model.roles import Keeper, Log, Sink
 from activebroker.directory.pipelines import revisions
 from activebroker.directory.pipelines.cutover import Cutover, error_of, why_no_pause
 from activebroker.directory.pipelines.hosts import Hosts
+from activebroker.directory.pipelines.inheritance import subscriptions
 from activebroker.directory.pipelines.places import (
     Places,
     brokers_of,
@@ -65,6 +66,7 @@ from activebroker.directory.placement.pools import Pools
 from activebroker.directory.placement.rescaling import among
 from activebroker.directory.plans import plan
 from activebroker.directory.plans.deployment import add_step
+from activebroker.directory.plans.planner import Input, plan_for
 from activebroker.directory.recovery import dead_letters
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.teardown import Teardown
@@ -223,8 +225,10 @@ class Applier:
                 channel.definition.shard = step.shard
                 context.recorder.declare(channel.name)
         self._commit(new, removed)
+        self._gather(new, places, cutover, removed)
         removal.commit()
         yield Until(self._when_stored)
+        yield from removal.end_complete(cutover.inheritance.heirs)
         try:
             for table, _ in resized:
                 why = f"Table {table.name!r} has another max_bytes"
@@ -433,6 +437,12 @@ class Applier:
             planned = plan.Step(step.name, FilterRole(), (parent.name,), at, step.type, definition)
             cutover.insert(inserted := add_step(context, planned), envelope)
             places.note(step, inserted)
+        for step in (each for each in new.steps if each.name in body.heirs):
+            heir, at = body.heirs[step.name], places.of(step)
+            add = cutover.inheritance.add(step, heir, at, new.owner, body.patience)
+            shard, envelope = yield from add
+            cutover.insert(shard, envelope)
+            places.note(step, shard)
         parents: dict[Derived, Channel] = {e: source_named(graph, names[e]) for e in names}
         yield from cutover.pause(envelopes, parents, removed, body.patience)
         self._check_disks()
@@ -447,6 +457,22 @@ class Applier:
             table.definition.lease, table.orphaned = None, None
             context.recorder.update(table)
 
+    def _gather(
+        self, new: Revision, places: Places, cutover: Cutover, removed: list[Derived]
+    ) -> None:
+        """Add the unions of heirs that have subscriptions to serve. Others can be added later."""
+        context, graph = self.context, self.context.graph
+        heirs = {each.name for own in cutover.inheritance.heirs.values() for each in own}
+        for step in (each for each in new.steps if each.gathers and each.parents[0] in heirs):
+            for old in (e for e in self._derived([step.name]) if e in removed and subscriptions(e)):
+                body = _derivation(new, places, step, places.of(step))
+                inputs = {name: Input(graph.channels[name]) for name in step.parents}
+                how = context.records.durable, context.protocol
+                planned = plan_for(graph, body, step.name, inputs, "", *how)
+                union = [add_step(context, each) for each in planned][-1]
+                places.note(step, union)
+                cutover.gather(union, old)
+
     def _when_stored(self, done: Done) -> None:
         self.context.records.after_storing(partial(done, None, None))
 
@@ -459,21 +485,7 @@ class Applier:
             if step.envelope is None or not (known is None or isinstance(known, Log | Sink)):
                 continue
             at = places.of(step) if known is None else known.placement.asked
-            body = Derive(
-                step.parents[0],
-                step.name,
-                step.envelope,
-                at,
-                new.owner,
-                log=step.log,
-                branches=step.branches,
-                since=step.since,
-                sink=step.connector,
-                partitioning=places.partitioning(step),
-                partial=step.partial,
-                shard=step.shard,
-                gathers=step.gathers,
-            )
+            body = _derivation(new, places, step, at)
             yield from self.derivations.derive(body, self.upgrades.is_parked, starts=False)
             for channel in self._derived([step.name]) if known is None else ():
                 places.note(step, channel)
@@ -571,6 +583,25 @@ class Applier:
         for channel in self._derived([step.name]):
             places.note(step, channel)
         self.context.recorder.declare(step.name)
+
+
+def _derivation(revision: Revision, places: Places, step: Step, at: str) -> Derive:
+    assert step.envelope is not None
+    return Derive(
+        step.parents[0],
+        step.name,
+        step.envelope,
+        at,
+        revision.owner,
+        log=step.log,
+        branches=step.branches,
+        since=step.since,
+        sink=step.connector,
+        partitioning=places.partitioning(step),
+        partial=step.partial,
+        shard=step.shard,
+        gathers=step.gathers,
+    )
 
 
 def _pools(revision: Revision, steps: Iterable[Step]) -> Iterator[PoolSpec]:

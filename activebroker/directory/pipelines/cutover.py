@@ -7,6 +7,8 @@
    their keys ahead. If anything has failed so far, the filters continue.
 4. One write stores all new code, states and parents.
 5. The filters are recovered from those checkpoints, as if their nodes had been lost.
+
+New shards start in the same way, from the checkpoints of their predecessors: see `inheritance.py`.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.graph import Graph
 from activebroker.directory.model.roles import Sink
+from activebroker.directory.pipelines.inheritance import Inheritance
 from activebroker.directory.pipelines.splices import UNDECIDED, Splices
 from activebroker.directory.recovery import stale_predicates, stretches
 from activebroker.directory.recovery.checkpoint_store import CheckpointStore
@@ -48,6 +51,7 @@ class Cutover:
     checkpoints: CheckpointStore
     upgrades: StoppedUpgrades
     splices: Splices = field(init=False)
+    inheritance: Inheritance = field(init=False)
     _changes: dict[Derived, Next] = field(default_factory=dict)  # parents first
     _inserted: dict[Derived, str] = field(default_factory=dict)  # each with its node
     _restarts: dict[Derived, str] = field(default_factory=dict)  # likewise, parents first
@@ -57,12 +61,14 @@ class Cutover:
 
     def __post_init__(self) -> None:
         self.splices = Splices(self.context, self.wiring)
+        self.inheritance = Inheritance(self.context, self.wiring)
 
     def insert(self, step: Derived, envelope: Envelope) -> None:
-        """Take a new step that forwards all events, and has no stage; it gets this code."""
+        """Take a new step that forwards all events, or is an heir. It has no stage, and gets this
+        code."""
         graph = self.context.graph
         self._inserted[step] = step.node
-        stage = graph.place(step, UNPLACED)
+        stage = graph.place(step, UNPLACED, step.engine or "python")
         inlet = step.parent.inlets[stage.id]
         step.onward, inlet.interest = EVERYTHING, UNDECIDED
         for outlet in step.parent.outlets.values() if step.parent in self._inserted else ():
@@ -80,7 +86,8 @@ class Cutover:
         graph, splices = self.context.graph, self.splices
         splices.plan(parents, self._inserted, removed)
         leaving = [each for splice in splices.all for each in splice.old]
-        members = {*envelopes, *parents, *leaving, *splices.anchors}
+        succeeded = self.inheritance.plan()
+        members = {*envelopes, *parents, *leaving, *splices.anchors, *succeeded}
         ordered = [e for e in graph.derived_downwards() if e in members or e in self._inserted]
         for step in filter(members.__contains__, ordered):
             if why := why_no_pause(self.context, step):
@@ -88,11 +95,14 @@ class Cutover:
         tops = {splice.old_top: splice.new_top for splice in splices.all}
         before = stale_predicates.interests(tops).items()
         self._interests = {(tops[head], tops.get(e, e)): old for (head, e), old in before}
+        self._interests |= self.inheritance.interests()
         for step in ordered:
             if step in self._inserted:
                 self._restarts[step] = self._inserted[step]
                 continue
-            change = graph.begin_change(step, envelopes.get(step, step.envelope))
+            change = graph.begin_change(
+                step, envelopes.get(step) or succeeded.get(step) or step.envelope
+            )
             change.is_joint, self._changes[step] = True, change
             if step in envelopes or step in parents:
                 self._restarts[step] = next(iter(step.stages.values())).node
@@ -100,13 +110,18 @@ class Cutover:
                 step.onward, step.whole_after = EVERYTHING, None
         until, widened = self.context.now + patience, {}
         for step, change in self._changes.items():
-            wide = UNDECIDED if step in tops else wide_interest(graph, step, change.envelope)
+            wants_all = step in tops or step in succeeded
+            wide = UNDECIDED if wants_all else wide_interest(graph, step, change.envelope)
             widened[step] = yield from self._widen(step, wide, until)
         until = self.context.now + patience
         for step, change in self._changes.items():
             yield from splices.retain(step)
+            if not (yield from self.inheritance.retain(step, until)):
+                raise error_of(step, Failure(Cause.TIMEOUT, f"{STAYS}: a relay above it {LATE}"))
             yield from self._pause(step, change, widened[step], until)
+        ready = self.inheritance.set_checkpoints()
         coded = [e for e in self._restarts if e in envelopes or e in self._inserted]
+        coded = [each for each in coded if each not in ready]
         yield Together([self._migrate(e, patience) for e in coded if not isinstance(e, Sink)])
 
     def _widen(self, step: Derived, wide: Interest, until: float) -> Change[dict[int, Offsets]]:
@@ -128,7 +143,8 @@ class Cutover:
         if None in sent:
             raise error_of(step, Failure(Cause.PROCESS_LOST, f"{STAYS}: a source is lost"))
         ((node, order),) = orders_for(step, change, feeds, [e or {} for e in sent], widened, ())
-        calls: Calls = [(node, replace(order, pauses=True))]
+        drains = step in self.inheritance.heirs
+        calls: Calls = [(node, replace(order, pauses=True, drains=drains))]
         (answer,) = yield from Attempt[bool | str](calls, max(0.0, until - self.context.now))
         if answer is not True:
             raise error_of(step, refusal(node, answer))
@@ -149,6 +165,7 @@ class Cutover:
         for step in (*self._changes, *self._inserted):
             step.next = None
         yield from self.splices.release()
+        yield from self.inheritance.release()
         for step in reversed(self._inserted):
             for stage in list(step.stages):
                 graph.displace(step, stage)
@@ -171,6 +188,7 @@ class Cutover:
         context, graph = self.context, self.context.graph
         self._was_sequenced = [e for e in graph.below(*self._restarts) if e.sequenced]
         self._closings = self.splices.commit()
+        self.inheritance.commit()
         for step in self._restarts:
             assert step.next is not None
             step.recovery.fenced = max(step.recovery.fenced, *step.stages)
@@ -183,6 +201,12 @@ class Cutover:
         for step in self._restarts:
             context.recorder.declare(step.whole.name)
         stale_predicates.changed(context, self._interests)
+
+    def gather(self, union: Derived, old: Derived) -> None:
+        """After `commit`: take the new union of some heirs, which has no stage. It serves the
+        subscriptions of the channel that has had its name."""
+        self._restarts |= {each: each.node for each in union.steps}
+        self.inheritance.gather(union, old)
 
     def resume(self) -> Change[None]:
         """Start the new versions, from the consumers upwards."""

@@ -6,6 +6,7 @@ those of whole streams.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from activebroker.core.errors import Cause
@@ -45,6 +46,10 @@ class Removal:
         """Store the known gaps with the revision, since a restart knows their sinks no more."""
         for sink in self._lacking:
             unwritten.report(self.context, sink, self.removed)
+
+    def end_complete(self, predecessors: Iterable[Derived]) -> Change[None]:
+        """End the sinks that have heirs. They have completed their output, and take no more."""
+        yield from self.abandon([each for each in predecessors if isinstance(each, Sink)])
 
     def make_way(self, steps: list[Derived]) -> Change[None]:
         """End the steps whose successors cannot start before that."""

@@ -11,6 +11,7 @@ from activebroker.core.decoding import decode
 from activebroker.core.encoding import encoded
 from activebroker.core.errors import Cause, DataUnavailable
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.ledgers import ledger_of
 from activebroker.directory.handlers.sources import Sources
 from activebroker.directory.model.channels import Derived
 from activebroker.directory.model.parts import SUPPLIER
@@ -127,5 +128,12 @@ def _describe(context: Context, channel: Derived) -> Running:
         gathers=channel.definition.gathers,
         pool=pool and pool.spec,
     )
-    closed = channel.outlived_parents
-    return Running(step, channel.sequenced, half=half.name if half else "", closed_parents=closed)
+    ledger, children = ledger_of(context, channel), context.graph.children(channel)
+    return Running(
+        step,
+        channel.sequenced,
+        half=half.name if half else "",
+        closed_parents=channel.outlived_parents,
+        children=tuple(each.whole.name for each in children if not each.closed),
+        letters=0 if ledger.tally.feeds else len(ledger.store),
+    )

@@ -137,19 +137,12 @@ class Splices:
                 splice.step.recovery.start = replace(before, inputs=later(before.inputs, offsets))
 
     def _inherit(self, splice: Splice) -> None:
-        """The new steps count as having subscribed when the old ones did: suppliers that return
-        send again only to those whom they have served."""
-        root, old, above = splice.anchor.root, splice.old_top.name, splice.anchor
+        """The new steps count as having subscribed when the old ones did."""
+        old, above = splice.old_top.name, splice.anchor
         began = above.subscribers.get(old, {})
         for step in splice.new:
             above.subscribers[step.name], above = dict(began), step
-            if old in root.before_restart:
-                root.before_restart[step.name] = root.before_restart[old]
-            for origin in reached_roots(splice.anchor):
-                for supplier, served in origin.absent.items():
-                    if old in served:
-                        served[step.name] = served[old]
-                        self.context.recorder.absent(origin, supplier)
+            count_as_served(self.context, splice.anchor, old, step.name)
         step = splice.step
         above.subscribers[step.name] = dict(step.parent.subscribers.get(step.name, {}))
         for relay in self.context.graph.relays_of(splice.anchor):
@@ -175,6 +168,18 @@ class Splices:
         return calls
 
 
+def count_as_served(context: Context, anchor: Channel, old: str, new: str) -> None:
+    """Let a new step below a channel count as served wherever an old one does: suppliers that
+    return send again only to those whom they have served."""
+    if old in (before := anchor.root.before_restart):
+        before[new] = before[old]
+    for origin in reached_roots(anchor):
+        for supplier, served in origin.absent.items():
+            if old in served:
+                served[new] = served[old]
+                context.recorder.absent(origin, supplier)
+
+
 def _streams_of(step: Derived) -> Offsets:
     return {name: at for name, at in inputs_of(step).items() if name != LAST_FORGOTTEN}
 
@@ -197,11 +202,17 @@ def _obstacle(splice: Splice) -> str:
         return "it is fed from the past, with since="
     if not (splice.new or step.parent.sequenced):
         return "no step continues the count of the removed ones"
+    return why_no_successor(top, step)
+
+
+def why_no_successor(top: Derived, step: Derived) -> str:
+    """Why no new step can continue with the input of the steps from `top` to `step`; empty if one
+    can."""
     offers = (
         [e.offer for e in top.root.outlets.values()],
         [e.offer for e in top.root.devices.values()],
     )
-    if splice.anchor is top.root and any(map(any, offers)):
+    if top.parent is top.root and any(map(any, offers)):
         return "its suppliers have offers, which select the filters that they serve"
     if any(e.recovery.lacks or e.recovery.epochs or e.recovery.unbegun for e in (top, step)):
         return "it has yet to get past events that were lost. Try again when it has"

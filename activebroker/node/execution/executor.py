@@ -335,6 +335,8 @@ class Executor:
                 return self._restore(runner, state)
             case SnapshotStage():
                 return self._snapshot(runner, work)
+            case ChangeFilter() if self.spec.inherits and work.envelope == self.spec.envelope:
+                return [StageChanged(stage, {}) if work.prepares else self._divide(runner, work)]
             case ChangeFilter(target=target) if target:
                 return [self._donate(runner, work)]
             case ChangeFilter(prepares=True):
@@ -440,6 +442,20 @@ class Executor:
         finally:
             new.close()
 
+    def _divide(self, runner: Runner, work: ChangeFilter) -> StageChanged:
+        """Make the state of a new shard that has the same code, so nothing is migrated."""
+        stage, shard = self.spec.id, self.spec.inherits
+        assert isinstance(runner, FilterRunner) and shard is not None
+        if self._unrestored:
+            return StageChanged(stage, {}, f"its state cannot be read: {self._unrestored}")
+        try:
+            runner.keep_keys(shard)
+            taken = self._states.take(runner.snapshot, set(work.known))
+            return StageChanged(stage, taken.state, None, self._store.deliver(taken.blocks))
+        except BaseException as error:
+            log.info("the state of channel %r was not divided", self.spec.channel, exc_info=True)
+            return StageChanged(stage, {}, f"its state cannot be divided: {error_line(error)}")
+
     def _successor(self, envelope: Envelope) -> Executor:
         spec = replace(self.spec, envelope=envelope, successor=None, proof="")
         return Executor(spec, self._unpack, self._engines, self._store)
@@ -471,6 +487,8 @@ class Executor:
                 local.succeed(running, migration)
                 if migration.reset is not None:
                     local.rewind(migration.reset.to)
+                if self.spec.inherits is not None:
+                    local.keep_keys(self.spec.inherits)
                 if local is not runner:
                     runner.restore(local.snapshot())
             if payload.values and not work.prepares:  # they replace what the state has
@@ -600,6 +618,8 @@ class Executor:
                 return [WorkDone(stage, result)]
             case SnapshotStage(stage):
                 sink.commit()
+                if work.completes:
+                    sink.complete()
                 return [StateSnapshotted(stage, {})]
         return []  # it has no state
 

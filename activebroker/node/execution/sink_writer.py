@@ -47,6 +47,9 @@ class Target(Protocol):
     def finish(self) -> None: ...
     def close(self) -> None: ...
 
+    def complete(self) -> None:
+        """As `finish`, but it may be opened again."""
+
     def failed(self, error: Exception) -> bool:
         """Close, and wait before the next attempt. False if the stage is gone."""
 
@@ -168,6 +171,11 @@ class SinkWriter:
         self.commit()
         self._persist(self.target.finish)
         return self._with_late(RunResult())
+
+    def complete(self) -> None:
+        """Make all output visible. Further events open the sink again."""
+        self._persist(self.target.complete)
+        self._is_open = False
 
     def _with_late(self, result: RunResult) -> RunResult:
         result.failures[:0], self._late = self._late, []

@@ -112,9 +112,12 @@ class SinkTarget:
         self.opened.commit(mark)
 
     @catching_panics()
-    def finish(self) -> None:
+    def complete(self) -> None:
         self.opened.finish()
         self._shut()  # whoever waits for it may use the output next
+
+    def finish(self) -> None:
+        self.complete()
         self._monitor.works("finished")
 
     def done(self, written: int, refused: int, error: Exception | None = None) -> None:

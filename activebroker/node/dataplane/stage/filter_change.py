@@ -59,9 +59,9 @@ class FilterChange:
         self.passed = passed
         self.prepares = prepares
         self.outcome: bool | str | None = None  # the answer to `ChangeStage`, once it is known
-        self.forgone = frozenset[str]()  # see `ChangeStage`, also for the next three
+        self.forgone = frozenset[str]()  # see `ChangeStage`, also for the next four
         self.branches: dict[str, tuple[Envelope, Envelope]] = {}
-        self.pauses = False
+        self.pauses = self.drains = False
         self.donor = 0
         self.is_reached = False  # the filter has come to the point of the change
         self._after = dict(after)
@@ -151,6 +151,11 @@ class FilterChanger(StageActivity):
             return False
         return not self._outlet.all_acknowledged(self._outlet.offsets)
 
+    @property
+    def is_drained(self) -> bool:
+        """Whether the next checkpoint is the one from which other steps continue."""
+        return self._is_paused and self.change is not None and self.change.drains
+
     def request(
         self,
         id: int,
@@ -214,7 +219,7 @@ class FilterChanger(StageActivity):
         suppliers = None if checkpointer.recovers and not checkpointer.spooled else beside
         if change.awaits_repeats(self._outlet, suppliers) or not change.due(*position):
             return None
-        change.is_reached = not (change.pauses or commits or checkpointer.spooled)
+        change.is_reached = change.drains or not (change.pauses or commits or checkpointer.spooled)
         if self.awaits_subscribers:
             checkpointer.hurry({})
             return None

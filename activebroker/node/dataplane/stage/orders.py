@@ -102,7 +102,7 @@ def carry_out(
             how = order.after, order.passed, order.prepares
             change = stage.changer.request(order.change, order.envelope, *how)
             change.forgone, change.branches = frozenset(order.forgone), order.branches
-            change.pauses, change.donor = order.pauses, order.donor
+            change.pauses, change.donor, change.drains = order.pauses, order.donor, order.drains
         case KeepStage(_, number):
             return stage.changer.cancel(number)
         case StopStage():

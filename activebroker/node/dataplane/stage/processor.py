@@ -397,7 +397,8 @@ class Processor:
             if not self.operator.stateless and not self.checkpointer.fails:
                 self.scheduler.enter(StageState.SNAPSHOTTING)
                 self.outbox.urgent = True  # a sink commits with its snapshot
-                return SnapshotStage(self.spec.id, self.checkpointer.blocks)
+                known = self.checkpointer.blocks
+                return SnapshotStage(self.spec.id, known, completes=self.changer.is_drained)
             self._save({})
         return None
 
