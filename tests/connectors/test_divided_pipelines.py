@@ -256,3 +256,30 @@ def test_kafka_to_kafka_through_a_revision_other_brokers_and_a_new_partition(kaf
     assert as_windows(got) == expected
     assert all(own == sorted(own) for own in by_card(got, "start").values())
     assert not (list(fabric.channel("minutes").errors) or fabric.connector("out").gaps())
+
+
+@pytest.mark.slow
+@pytest.mark.xdist_group("kafka")
+def test_kafka_to_kafka_begins_at_one_place_and_is_divided_twice(kafka, fabric):
+    topic, out = kafka.topic(6), kafka.topic(2)
+
+    def shop(fabric):
+        payments = fabric.channel("payments", Payment)
+        payments.add_source(f"kafka://{kafka.plain}/{topic}", name="in", group=topic)
+        results = payments.map(doubled, name="converted").derive(minutes(), name="minutes")
+        results.add_sink(f"kafka://{kafka.plain}/{out}", key="card", name="out")
+
+    fabric.apply(shop)
+    for first, at in (0, BROKERS[:2]), (1000, BROKERS):
+        produce(kafka, topic, range(first, first + 500), 6)
+        until(lambda: kafka.lag(topic, topic, 6) == 0, "all is committed")
+        produce(kafka, topic, range(first + 500, first + 1000), 6)
+        assert not fabric.apply(shop, at=at).serial
+    assert len(places(fabric, "minutes")) == 4
+    produce(kafka, topic, range(2000, 3006), 6)
+    expected = windows_of(doubled(payment(n)) for n in range(3000))
+    until(lambda: len(kafka.messages(out, 2)) >= len(expected), "all windows are written")
+    got = [json.loads(each.value()) for each in kafka.messages(out, 2)]
+    assert as_windows(got) == expected
+    assert all(own == sorted(own) for own in by_card(got, "start").values())
+    assert not (list(fabric.channel("minutes").errors) or fabric.connector("out").gaps())

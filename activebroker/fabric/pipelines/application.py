@@ -35,6 +35,7 @@ from activebroker.fabric.pipelines.adoption import Adoption
 from activebroker.fabric.pipelines.changes import Changes, StepChange
 from activebroker.fabric.pipelines.comparison import Comparison
 from activebroker.fabric.pipelines.division import Division, as_written, continuing
+from activebroker.fabric.pipelines.kept_layout import in_present_layout
 from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.places import check_places, is_away
 from activebroker.fabric.pipelines.recording import Recorded, RecordingFabric, Target
@@ -140,10 +141,11 @@ def carry_out(
     info = _match(membership, name, steps, table_steps, patience := _patience(timeout))
     before = info.last and info.last.place
     place = continuing(recorder.recording.place, before) or before
-    steps = Division(steps, place, info, key).steps
+    division = Division(steps, place, info, key)
+    steps = division.steps
     if unread := [each.step.name for each in steps if each.step.shard or each.step.gathers]:
         info = _read(membership, name, patience, [*info.running, *unread])
-    comparison = Comparison(membership, name, steps, info, patience, prune, place)
+    comparison = Comparison(membership, name, steps, info, patience, prune, place, division.heirs)
     changes, request = comparison.result(list(tables), table_steps)
     changes = _with_places(membership, changes, request, info)
     if shadow is not None:
@@ -237,7 +239,10 @@ def rollback(
     steps = _without_stand_ins(earlier)
     for each in steps if earlier.has_worked else ():
         each.step = _appending(each.step, info)
-    comparison = Comparison(membership, name, steps, info, patience, prune, earlier.place)
+    place = earlier.place
+    if info.last and (kept := in_present_layout(steps, info, membership.signing_key)):
+        steps, place = kept, info.last.place
+    comparison = Comparison(membership, name, steps, info, patience, prune, place)
     fed = {e.parents for e in earlier.table_steps if e.kind == "table" and e.name in info.running}
     table_steps = [each for each in earlier.table_steps if each.parents in fed]
     changes, request = comparison.result(

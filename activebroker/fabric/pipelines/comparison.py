@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -18,8 +18,14 @@ from activebroker.core.errors import (
 from activebroker.core.names import fitted
 from activebroker.events import EventType, TypeDescription, describe
 from activebroker.fabric.pipelines.changes import Action, Changes, StepChange
+from activebroker.fabric.pipelines.predecessors import layouts_of, shard_count_of, whole_name
 from activebroker.fabric.pipelines.recording import Recorded
-from activebroker.fabric.pipelines.replacement import OTHER_URL, conflict_of, why_unfit
+from activebroker.fabric.pipelines.replacement import (
+    OTHER_URL,
+    conflict_of,
+    why_regrouped,
+    why_unfit,
+)
 from activebroker.fabric.pipelines.tables import compare_sourced, resizing
 from activebroker.fabric.requests.input_versions import reads_more
 from activebroker.fabric.session.membership import Membership
@@ -34,7 +40,7 @@ from activebroker.filters.shipping.next_version import (
 )
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.io.url import FILE
-from activebroker.protocol.pipelines import ANYWHERE, PipelineInfo, Revision, Step
+from activebroker.protocol.pipelines import ANYWHERE, Heir, PipelineInfo, Revision, Running, Step
 from activebroker.protocol.requests import ApplyPipeline, Reconfigure
 from activebroker.protocol.sources import Readers
 from predicate_extract import Predicate
@@ -56,12 +62,15 @@ class Comparison:
         patience: float,
         prune: bool,
         place: Readers | None = None,
+        heirs: Mapping[str, Heir] | None = None,
     ) -> None:
-        self._place = place
+        self._place, self._heirs = place, dict(heirs or {})
+        self._layouts = layouts_of(info.running.values())
+        self._regrouped: set[str] = set()  # the steps that get another number of shards
         self._successors: dict[tuple[bytes, bytes], Successor] = {}  # shards share theirs
         self._membership, self._key, self._patience = membership, membership.signing_key, patience
         self._last = info.last or Revision(pipeline, 0, finished=True)
-        self._running, self._prune = info.running, prune
+        self._running, self._prune = dict(info.running), prune
         self._before = {step.name: step for step in self._last.steps}
         self._wanted = {each.step.name: each for each in recorded}
         self._steps: list[Step] = []
@@ -76,7 +85,9 @@ class Comparison:
         self._types: dict[str, EventType] = {}
         for each in recorded:
             self._compare(each)
-        kept = {step.name for step in self._steps}
+        ending = [each.step.name for name in self._regrouped for each in self._layouts[name]]
+        self._replaced = list(dict.fromkeys([*self._replaced, *sorted(ending)]))
+        kept = {step.name for step in self._steps}.union(ending)
         for name, step in self._before.items():
             if name not in kept and name in self._running and not step.stands_in:
                 self._note("removed", old := self._running[name].step, drops=_held_by(old))
@@ -94,7 +105,9 @@ class Comparison:
         unread = (each for each in last.tables if each not in tables)
         changes += [StepChange("removed", "table", e, "kept for a rollback") for e in unread]
         is_recorded = {step.name for step in self._steps} == self._before.keys()
-        serial = {each.name: each.serial for each in self._steps if each.serial}
+        serial: dict[str, str] = {}
+        for each in (each for each in self._steps if each.serial):
+            serial.setdefault(whole_name(each), each.serial)
         if not changes and last.finished and is_recorded and last.place == self._place:
             return Changes(last.pipeline, last.number, serial=serial), None
         found = Changes(last.pipeline, last.number + 1, tuple(changes), serial=serial)
@@ -110,17 +123,22 @@ class Comparison:
             tuple(self._replaced),
             tuple(self._moved),
             tuple(resized),
+            self._heirs,
         )
 
     def _compare(self, recorded: Recorded) -> None:
         step, found = recorded.step, self._running.get(recorded.step.name)
-        if found is None:
+        olds = [] if step.gathers else self._layouts.get(whole_name(step), [])
+        if obstacle := next((e.obstacle for e in (found, *olds) if e and e.obstacle), ""):
+            name = step.name if found else whole_name(step)
+            raise NameTaken(f"{name!r} exists already, and {obstacle}: choose another name.")
+        if olds and shard_count_of(olds[0].step) != shard_count_of(step):
+            step = self._regroup(recorded, olds)
+        elif step.gathers and step.name in self._regrouped:
+            self._replaced.append(step.name)
+        elif found is None:
             shown = replace(step, parents=tuple(map(self._shown, step.parents)))
             self._note("added", step, _describe(shown), after=step.partial or step.envelope)
-        elif found.obstacle:
-            raise NameTaken(
-                f"{step.name!r} exists already, and {found.obstacle}: choose another name."
-            )
         else:
             step = recorded.step = _in_order_of(found.step, step)
             try:
@@ -129,10 +147,31 @@ class Comparison:
                 self._replace(step, found.step, str(unfit))
         self._steps.append(step)
 
+    def _regroup(self, recorded: Recorded, olds: list[Running]) -> Step:
+        """Plan a step that gets another number of shards. An heir is compared with its predecessor,
+        as if that had the heir's name and place."""
+        step, old = recorded.step, olds[0].step
+        self._regrouped.add(whole_name(step))
+        try:
+            if (heir := self._heirs.get(step.name)) is None:
+                raise _Unfit(why_regrouped(shard_count_of(old), shard_count_of(step)))
+            assert step.shard is not None
+            found = self._running[heir.predecessor]
+            old = replace(found.step, name=step.name, at=step.at, pool=step.pool)
+            old = replace(old, shard=old.shard or step.shard)
+            old = old if step.shard.exchanges else replace(old, parents=step.parents)
+            self._running[step.name] = replace(found, step=old)
+            return self._continue(recorded, old)
+        except _Unfit as unfit:
+            self._heirs.pop(step.name, None)
+            self._replace(step, old, str(unfit))
+            return step
+
     def _replace(self, step: Step, old: Step, why: str) -> None:
         """Plan that a step begins anew. Raises ApplyFailed for a sink that would refuse its file,
         unless the lack of `prune` stops the revision first."""
-        mode = "" if why == OTHER_URL or old.kind != step.kind else _file_mode(step)
+        is_other = why == OTHER_URL or old.kind != step.kind
+        mode = "" if is_other or step.shard or old.shard else _file_mode(step)
         if mode == "create":
             why += ". Its file has its earlier output: give it mode='append', or another file"
         held = _held_by(old) or "the earlier contents of its file" * (mode == "overwrite")
@@ -161,7 +200,10 @@ class Comparison:
         self._check_tables(step, old)
         upgrades = self._upgrades_of(recorded, old) if step.kind == "filter" else []
         step = self._reparented(step, old) if step.parents != old.parents else step
-        self._upgrades += upgrades
+        if (heir := self._heirs.get(step.name)) is None:
+            self._upgrades += upgrades
+        elif upgrades:
+            self._heirs[step.name] = replace(heir, envelope=upgrades[0].envelope)
         if step.kind == "filter" and recorded.packed is not None:
             self._note_type(step.name, upgrades[-1].envelope if upgrades else old.envelope, output)
         elif output is not None:
@@ -169,15 +211,20 @@ class Comparison:
         if step.kind == "table" and (change := resizing(self._membership, old, step)):
             self._resized.append(step.name)
             self._changes.append(change)
-        details = (
-            [self._news(step, old) + ", with its state" * bool(_held_by(old))] if upgrades else []
-        )
+        details, lost = [self._news(step, old)] if upgrades else [], ""
+        if heir is not None:
+            details.append(f"divided into {_shards(step)}")
+            if letters := self._layouts[whole_name(step)][0].letters:
+                lost = f"its {letters:,} dead letter{'s' * (letters > 1)}, unless you replay or "
+                lost += "discard them first"
+        details += ["with its state"] * bool(details and _held_by(old))
         details += ["new options"] * _has_other_options(old, step)
         if step.parents != old.parents:
             details.append(f"now below {self._shown(recorded.step.parents[0])}")
         if details:
             after = upgrades[0].envelope if upgrades else None
-            self._note("changed", step, ", ".join(details), old.partial or old.envelope, after)
+            was = old.partial or old.envelope
+            self._note("changed", step, ", ".join(details), was, after, lost)
         before = self._before.get(step.name, old)
         # A step that an operator has moved stays there until the pipeline names another place.
         if step.at != ANYWHERE and _places(step) not in (_places(old), _places(before)):
@@ -241,7 +288,7 @@ class Comparison:
             str(Predicate.from_json(each.predicate)) if each and step.kind == "filter" else None
             for each in (before, after)
         )
-        name = step.name if step.shard is None else step.shard.whole
+        name = whole_name(step)
         if step.gathers or any((e.action, e.name) == (action, name) for e in self._changes):
             return
         needs_prune = bool(drops) and not self._prune
@@ -462,11 +509,15 @@ def _places(step: Step) -> str:
     return ", ".join(sorted(spread.brokers)) if spread else step.at
 
 
+def _shards(step: Step) -> str:
+    assert step.shard is not None
+    keys = (", ".join(each.key) or "supplier" for each in step.shard.exchanges)
+    return f"{step.shard.count} shards " + next((f"by {e}" for e in keys), "like its parent")
+
+
 def _describe(step: Step) -> str:
     what = step.connector.url if step.connector else step.log.path if step.log else ""
     what = what or (step.envelope.name if step.envelope else "")
     at = "" if step.at == ANYWHERE else f", at {_places(step)}"
-    if (shard := step.shard) is not None:
-        keys = (", ".join(each.key) or "supplier" for each in shard.exchanges)
-        at = f", in {shard.count} shards " + next((f"by {e}" for e in keys), "like its parent")
+    at = at if step.shard is None else f", in {_shards(step)}"
     return f"{what} {'into' if step.kind == 'source' else 'below'} {', '.join(step.parents)}{at}"

@@ -6,6 +6,8 @@ Each step becomes one of these:
   supplier, or each *follows* one shard of the parent;
 - key groups between a partitioner and a merger, which keep the whole order;
 - a step at one place.
+
+A running step gets its first shards, or a multiple of those that it has, as *heirs* of its keys.
 """
 
 from __future__ import annotations
@@ -18,7 +20,10 @@ from itertools import cycle, islice
 from msgspec.structs import replace
 
 from activebroker.core.errors import InvalidFilter
+from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.core.names import is_feed
+from activebroker.events import EventType
+from activebroker.fabric.pipelines.predecessors import Predecessors
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.fabric.pipelines.shard_keys import Proven, exchanges_of, key_below, why_unsharded
 from activebroker.fabric.requests.derivation import Wanted, pack_steps
@@ -32,12 +37,10 @@ from activebroker.fabric.requests.division import (
 from activebroker.fabric.requests.partitioning import KEY_GROUPS
 from activebroker.filters.filter import Union
 from activebroker.filters.partitioned.shard import Exchange, Key, Shard
-from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, PipelineInfo, Step
+from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, Heir, PipelineInfo, Step
 from activebroker.protocol.pools import PoolSpec
 from activebroker.protocol.sources import Readers
 from activebroker.protocol.specs import Partitioning, of_shard
-
-BEGAN_WHOLE = "it began undivided, and cannot take its state along"
 
 
 def as_written(steps: Iterable[Step]) -> list[Step]:
@@ -67,13 +70,26 @@ def _same_pool(new: PoolSpec, old: PoolSpec | None) -> PoolSpec:
     return replace(new, name=old.name) if old is not None and is_alike else new
 
 
+def union_of(step: Step, shards: list[str], output: EventType, key: bytes) -> Recorded:
+    """The channel that has a divided step's name."""
+    parents = [(each, output) for each in shards]
+    packed = pack_steps(Union, parents, Wanted(ANYWHERE, step.name, None), key)
+    union = Step(step.name, "filter", tuple(shards), packed.envelope.output, named=step.named)
+    union = replace(union, envelope=packed.envelope, branches=packed.branches, gathers=True)
+    return Recorded(union, packed, (output,) * len(shards))
+
+
 class Division:
-    """The constructor does the work. `steps` are the result, parents first."""
+    """The constructor does the work. The result are `steps`, parents first, and `heirs`."""
 
     def __init__(
         self, recorded: Sequence[Recorded], place: Readers | None, info: PipelineInfo, key: bytes
     ) -> None:
         self.steps: list[Recorded] = []
+        self.heirs: dict[str, Heir] = {}
+        self._predecessors = Predecessors(recorded, info)
+        self._dividing: set[str] = set()  # the steps whose new shards are heirs
+        self._kept: dict[str, str] = {}  # why steps do not get more shards
         self._place, self._key = place, key
         self._running = {name: each.step for name, each in info.running.items()}
         self._before = {e.name: e for e in as_written(info.last.steps if info.last else ())}
@@ -148,25 +164,42 @@ class Division:
         """The first shard of a step, or why it has none."""
         step = recorded.step
         running = self._running_shard(step.name)
-        is_whole = running is None and step.name in self._running
         if (above := self._shards.get(step.parents[0])) and self._follows(recorded, above[1]):
             is_keyed = recorded.connector and key_of(recorded.connector, recorded.inputs[0])
             expects = tuple(above[1]) if is_keyed and not isinstance(above[1], Proven) else ()
+            if step.parents[0] in self._dividing:
+                self._dividing.add(step.name)
             return Shard(step.name, 0, above[0].count, expects=expects)
-        count = running.count if running and not places.count else shard_count(places)
-        if count == 1:
+        if (count := _count(places, running)) == 1:
             return ""
         exchanges = self._exchanges(recorded, running)
         if isinstance(exchanges, str):
             return exchanges
-        if is_whole:
-            return BEGAN_WHOLE
-        key = exchanges[0].key
-        for other in self._outsiders(recorded, key) if recorded.packed else ():
-            # A later sink or log reads the union, so that the shards keep their states.
-            if running is None or other.kind == "filter":
-                return f"{other.name!r} needs the whole order"
-        return Shard(step.name, 0, count, exchanges)
+        return self._above_others(recorded, Shard(step.name, 0, count, exchanges))
+
+    def _above_others(self, recorded: Recorded, first: Shard) -> Shard | str:
+        """The same for a step that has shards by itself, given what runs and what is below it."""
+        name, key = first.whole, first.exchanges[0].key
+        output = recorded.packed and key_below(recorded, key, is_first=True)
+        had, followers, why = self._predecessors.count(name), list[Recorded](), ""
+        for other, can_follow in self._below(name, output or key):
+            if can_follow and (had == 1 or not self._is_whole(other)):
+                followers.append(other)
+            elif had > 1 and other.step.kind != "filter":
+                # A later sink or log reads the union, so that the shards keep their states.
+                why = why or f"{other.step.name!r} reads them all"
+            else:
+                reason = "below it runs undivided" if can_follow else "needs the whole order"
+                return f"{other.step.name!r} {reason}"
+        if not had or first.count == had or first.count % had:
+            return first
+        if not (why := why or self._predecessors.obstacle(recorded, key, followers)):
+            self._dividing.add(name)
+            return first
+        if had == 1:
+            return why
+        self._kept[name] = f"it keeps its {had} shards, since {why}"
+        return replace(first, count=had)
 
     def _running_shard(self, name: str) -> Shard | None:
         shard = (before := self._before.get(name)) and before.shard
@@ -187,11 +220,13 @@ class Division:
         return (Exchange(key),) if key or has_readers or is_own else "it has no key"
 
     def _follows(self, recorded: Recorded, key: Key) -> bool:
-        """Whether a step can take all events of one shard of its parent, which has this key."""
-        step, running = recorded.step, self._running.get(recorded.step.name)
+        """Whether a step takes all events of one shard of its parent, which has this key."""
+        is_free = recorded.step.parents[0] in self._dividing or not self._is_whole(recorded)
+        return is_free and self._can_follow(recorded, key)
+
+    def _can_follow(self, recorded: Recorded, key: Key) -> bool:
+        step = recorded.step
         if step.at != ANYWHERE or recorded.places or recorded.on_spark or len(step.parents) > 1:
-            return False
-        if running is not None and not running.gathers:  # it is undivided
             return False
         if step.kind == "filter":
             return key_below(recorded, key) is not None
@@ -202,50 +237,53 @@ class Division:
             own == () or not key or ({*key} <= {*(own or ())} and can_hash(recorded.inputs[0], key))
         )
 
-    def _outsiders(self, recorded: Recorded, key: Key) -> Iterator[Step]:
-        """The steps below a step that cannot follow its shards."""
-        key = key_below(recorded, key, is_first=True) or key
-        yield from self._outsiders_below(recorded.step.name, key)
+    def _is_whole(self, recorded: Recorded) -> bool:
+        """Whether a step runs undivided, and so can follow only shards that are made with it."""
+        running = self._running.get(recorded.step.name)
+        return running is not None and not running.gathers
 
-    def _outsiders_below(self, name: str, key: Key) -> Iterator[Step]:
+    def _below(self, name: str, key: Key) -> Iterator[tuple[Recorded, bool]]:
+        """The steps below one whose output has a key, each with whether it can follow the shards.
+        Those below a step that cannot are left out."""
         for child in self._children[name]:
-            if not self._follows(child, key):
-                yield child.step
-            elif child.step.kind == "filter":
-                yield from self._outsiders_below(child.step.name, key_below(child, key) or key)
+            yield child, (follows := self._can_follow(child, key))
+            if follows and child.step.kind == "filter":
+                yield from self._below(child.step.name, key_below(child, key) or key)
 
     def _in_shards(self, recorded: Recorded, first: Shard, places: Readers) -> Iterator[Recorded]:
         step, parent = recorded.step, self._shards.get(recorded.step.parents[0])
         shards = [first.sibling(number) for number in range(first.count)]
+        key = first.exchanges[0].key if first.exchanges else parent[1] if parent else ()
+        if step.name in self._dividing:
+            self._note_heirs(recorded, shards, key)
         for shard in shards:
             parents = step.parents
             if parent is not None and not first.exchanges:
                 parents = (parent[0].sibling(shard.number).name,)
             sink = step.connector and of_shard(step.connector, shard)
-            own = _at(recorded, places, shard.number)
+            own = _with(_at(recorded, places, shard.number), serial=self._kept.get(step.name, ""))
             yield _with(own, name=shard.name, parents=parents, shard=shard, connector=sink)
         if recorded.packed is None:
             return
-        key = first.exchanges[0].key if first.exchanges else parent[1] if parent else ()
         key = key_below(recorded, key, is_first=bool(first.exchanges)) or key
         self._shards[step.name] = first, key
         is_read = not all(self._follows(each, key) for each in self._children[step.name])
         if step.named or is_read or not self._children[step.name]:
-            yield self._union(recorded, shards, places, is_read)
+            union = union_of(
+                step, [each.name for each in shards], recorded.packed.output, self._key
+            )
+            why = "the steps that read all its shards get each key in order, not the whole"
+            yield _with(_at(union, places), serial=why * is_read)
 
-    def _union(
-        self, recorded: Recorded, shards: list[Shard], places: Readers, is_read: bool
-    ) -> Recorded:
-        """The channel that has a divided step's name."""
-        assert recorded.packed is not None
-        name, output = recorded.step.name, recorded.packed.output
-        parents = [(each.name, output) for each in shards]
-        packed = pack_steps(Union, parents, Wanted(ANYWHERE, name, None), self._key)
-        step = Step(name, "filter", tuple(dict(parents)), packed.envelope.output, gathers=True)
-        step = replace(step, envelope=packed.envelope, branches=packed.branches)
-        why = "the steps that read all its shards get each key in order, not the whole" * is_read
-        step = replace(step, named=recorded.step.named, serial=why)
-        return _at(Recorded(step, packed, (output,) * len(shards)), places)
+    def _note_heirs(self, recorded: Recorded, shards: list[Shard], key: Key) -> None:
+        """The keys of shard j are among those of shard j % k, if there were k."""
+        packed, olds = recorded.packed, self._predecessors.of(recorded.step.name)
+        is_keyed = packed is not None and (
+            shards[0].exchanges or not packed.envelope.is_independent
+        )
+        for shard, old in zip(shards, cycle(olds)):
+            by = tuple(key) if is_keyed or not key else None
+            self.heirs[shard.name] = Heir(old.step.name, by)
 
     # --- the whole order ----------------------------------------------------------------------
 
@@ -274,6 +312,15 @@ class Division:
             partitioning=wanted.partitioning,
             serial=f"its key groups have one partitioner and one merger, since {why}" * bool(why),
         )
+
+
+def _count(places: Readers, running: Shard | None) -> int:
+    """Without `groups=`, a step keeps its shards until its places outnumber them."""
+    wanted = shard_count(places)
+    if running is None or places.count:
+        return wanted
+    multiple = wanted + -wanted % running.count
+    return multiple if multiple <= MAX_KEY_GROUPS else running.count
 
 
 def _is_divided(source: Step) -> bool:

@@ -49,6 +49,16 @@ def why_unfit(running: Running, new: Step, key: bytes) -> str:
     return ""
 
 
+def why_regrouped(before: int, after: int) -> str:
+    """Why a step with another number of shards has none of its state."""
+    if before == 1:
+        return "it is divided into shards"
+    remedy = f"{_TO_KEEP}apply its code with groups={before}, or a multiple of that"
+    if after == 1:
+        return f"it is no longer divided, and its {before} shards cannot be merged{remedy}"
+    return f"its {before} shards cannot become {after}{remedy}"
+
+
 def _keys(step: Step) -> object:
     return step.shard and [each.key for each in step.shard.exchanges]
 
