@@ -111,7 +111,7 @@ class ReaderPlacement:
             self._queue.go_on()
         known, self._returns = self._returns, {}
         for root in self._sources.divided_roots():
-            for step in filter(_is_away, self._below(root)):
+            for step in filter(is_away, self._below(root)):
                 plan = known.get(step)
                 if plan is None or plan.envelope is not step.envelope:
                     plan = _Return(step.envelope, dict(inputs_of(step)))
@@ -129,7 +129,7 @@ class ReaderPlacement:
                 yield from self._below(child)
 
     def _may_return(self, step: Derived, plan: _Return) -> bool:
-        is_ready = _is_away(step) and step.next is None and plan.envelope is step.envelope
+        is_ready = is_away(step) and step.next is None and plan.envelope is step.envelope
         is_ready &= step.suits_readers and not step.parent.recovers
         # An absent device may send events again, on which the old code has failed.
         is_ready &= all(map(step.root.outlet, step.root.devices))
@@ -176,7 +176,7 @@ def check_subscriber(context: Context, channel: Channel, node: str) -> None:
         )
 
 
-def _is_away(step: Derived) -> bool:
+def is_away(step: Derived) -> bool:
     return step.placement.asked == SUPPLIER != step.at and not (step.closed or step.stopped)
 
 
