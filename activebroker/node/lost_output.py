@@ -28,6 +28,7 @@ class LostOutput:
 
     def sever(self, peer: str) -> None:
         """The flows to a peer carry nothing more."""
+        self._channels.update(self._plane.ended_flows)  # their last events may be under way
         for stage in self._plane.stages.values():
             if stage.spec.spooled or (stage.spec.recovers and stage.progress.recovers):
                 continue

@@ -36,6 +36,8 @@ class Source:
     # The readers that were started together. Without one of them, the others are stopped too.
     runs: list[Run] = field(default_factory=list)
     started: list[Member] = field(default_factory=list)  # their places
+    started_at: float = 0.0
+    early_losses: int = 0  # starts in a row, soon after which the process of a reader has died
     removed: bool = False
     away_since: float = -math.inf  # when its holder went, while it has not finished
 

@@ -55,6 +55,8 @@ from activebroker.protocol.status import Activity, combined
 
 log = logging.getLogger(__name__)
 
+EARLY_LOSS, MOST_EARLY_LOSSES = 60.0, 3  # seconds after a start, and how many make a suspect
+
 
 class PoolKeeper(Protocol):
     """What sources need of `Pools`."""
@@ -67,6 +69,7 @@ class PoolKeeper(Protocol):
 class Sources:
     def __init__(self, context: Context, pools: PoolKeeper) -> None:
         self.all: dict[str, Source] = {}
+        self.suspects: list[Root] = []  # their sources are held for `ReaderPlacement`
         self._pools = pools
         self._context = context
         self._members = context.members
@@ -241,6 +244,12 @@ class Sources:
         own = (e for e in found if e.reading and not any(r.stopping for r in e.reading))
         return list({each.channel: None for each in own if each.channel.outlets})
 
+    def places_of(self, root: Root) -> list[str]:
+        """Where the readers of a channel would start; any broker if it has none."""
+        own = [each for each in map(self.all.__getitem__, root.sources) if each.stored.readers]
+        found = [member.name for each in own for member in self._places(each)]
+        return found if own else list(central_brokers(self._members))
+
     def has_committed(self, root: Root, upto: Offsets) -> bool:
         """Whether no restart reads events of a channel's sources from before these offsets."""
         for source in map(self.all.__getitem__, root.sources):
@@ -306,6 +315,8 @@ class Sources:
                 self.commit(*held)
         if self.all.get(source.name) is not source:
             return
+        if source.is_complete and not all(self._is_there(e.member) for e in source.reading):
+            self._note_loss(source)
         source.runs = [each for each in source.runs if each.outcome or self._is_there(each.member)]
         source.runs = source.runs if source.reading else []
         self._note_input(source)
@@ -321,8 +332,17 @@ class Sources:
         if source.channel.closed or (ends and not runs):
             del self.all[source.name], source.channel.sources[source.name]
         elif places and not (runs or source_holds.delays_start(self._context, source.channel)):
-            source.started = places
+            source.started, source.started_at = places, self._context.now
             source.runs = [self._start(source, number) for number in range(len(places))]
+
+    def _note_loss(self, source: Source) -> None:
+        """A step beside the readers may kill them. Only one with checkpoints can be quarantined."""
+        is_early = self._context.now < source.started_at + EARLY_LOSS
+        source.early_losses = source.early_losses + 1 if is_early else 1
+        if source.stored.readers is not None and source.early_losses >= MOST_EARLY_LOSSES:
+            source.early_losses = 0
+            self.suspects.append(source.channel)
+            self._context.held_roots.append(source.channel.name)
 
     def _places(self, source: Source) -> list[Member]:
         """The place of each reader. Those of a list that are there share the work."""

@@ -46,6 +46,7 @@ class Placement:
     relieves: str = ""  # the supplier that has offloaded it by itself, and will take it back
     # The stage that has migrated keys ahead of a change, and the signature of that envelope.
     ahead: tuple[int, bytes] | None = None
+    returns_at: float = 0.0  # before which it stays away from the readers of its source
 
 
 class NoCheckpoint(Enum):

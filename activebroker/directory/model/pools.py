@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from activebroker.core.names import pool_of
 from activebroker.directory.model.channels import Derived, Made
+from activebroker.directory.model.parts import SUPPLIER
 from activebroker.protocol.pools import PoolSpec
 from activebroker.protocol.status import PoolReport
 
@@ -25,9 +26,10 @@ class Pool:
 
 def pool_with(pools: Mapping[str, Pool], made: Made) -> Pool | None:
     """The pool that a step keeps to: that of the actor where it was asked to run, or else that of
-    the filter beside which it runs."""
+    the filter beside which it runs. One that is away from its readers keeps to its actor's."""
     if not pools:
         return None
     while isinstance(made, Derived) and made.beside and isinstance(made.sources[0], Derived):
         made = made.sources[0]
-    return pools.get(pool_of(made.placement.asked))
+    is_away = isinstance(made, Derived) and made.placement.asked == SUPPLIER and made.suits_readers
+    return pools.get(pool_of(made.at if is_away else made.placement.asked))

@@ -25,7 +25,6 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import Obstacle, RequestQueue
 from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
 from activebroker.directory.model.graph import origins
-from activebroker.directory.model.names import central_brokers
 from activebroker.directory.model.parts import SUPPLIER
 from activebroker.directory.placement.moves import Moves
 from activebroker.directory.recovery import reread_letters
@@ -37,10 +36,18 @@ log = logging.getLogger(__name__)
 
 RETRY = 30.0  # seconds after a move to the readers has failed
 GATHERED = "It changes at one place, and then returns to the readers."
+SUSPECTED = "Its readers have died repeatedly. It returns to them if it runs for a minute."
+PROBATION = 60.0  # seconds
 
 
 class Sources(Protocol):
     """See the class of this name in `handlers/sources.py`."""
+
+    suspects: list[Root]
+
+    def review(self, name: str) -> None: ...
+
+    def places_of(self, root: Root) -> list[str]: ...
 
     def divided_roots(self) -> list[Root]: ...
 
@@ -70,7 +77,9 @@ class ReaderPlacement:
         self._returns: dict[Derived, _Return] = {}
         self._holds_up = False
 
-    def gather(self, steps: Iterable[Derived], patience: float) -> Change[None]:
+    def gather(
+        self, steps: Iterable[Derived], patience: float, why: str = GATHERED
+    ) -> Change[None]:
         """Bring those of these steps to one place that are at readers, with such steps below them.
         Raises MoveFailed, and InvalidFilter while a device is away."""
         own = [each for each in steps if is_at_readers(each)]
@@ -82,7 +91,7 @@ class ReaderPlacement:
         to = ""
         for step in reversed(own):
             to = to or self._place_for(step)
-            yield from self._moves.displace(step, to, patience, GATHERED)
+            yield from self._moves.displace(step, to, patience, why)
 
     def changing(self, name: str, change: Change[None], patience: float) -> Change[None]:
         """A change of a channel's filter, after `gather`."""
@@ -109,6 +118,8 @@ class ReaderPlacement:
         if self._holds_up:  # a commit is no change, so the queue does not look by itself
             self._holds_up = False
             self._queue.go_on()
+        while self._sources.suspects:
+            self._isolate(self._sources.suspects.pop())
         known, self._returns = self._returns, {}
         for root in self._sources.divided_roots():
             for step in filter(is_away, self._below(root)):
@@ -122,6 +133,26 @@ class ReaderPlacement:
                     done = partial(self._ended, step, plan)
                     self._queue.submit(self._return(step, plan), done, *how, about=origins(root))
 
+    def _isolate(self, root: Root) -> None:
+        """Readers keep dying: let their steps run with checkpoints for a while, where an event that
+        kills its process is found."""
+
+        def change() -> Change[None]:
+            steps = [each for each in self._below(root) if not each.envelope.exact]
+            yield from self.gather(steps, CHANGE_TIMEOUT, SUSPECTED)
+            for step in filter(is_away, self._below(root)):
+                step.placement.returns_at = self._context.now + PROBATION
+
+        def obstacle() -> str | None:
+            has_hosts = all(map(self._place_for, self._below(root)))
+            return self._whole(root)() or (None if has_hosts else "Its pool has no actor")
+
+        def done(result: object, error: ActiveBrokerError | None) -> None:
+            self._context.held_roots.remove(root.name)
+            self._sources.review(root.name)
+
+        self._queue.submit(change(), done, obstacle, math.inf, root.name, about=origins(root))
+
     def _below(self, channel: Channel) -> Iterable[Derived]:
         for child in self._graph.children(channel):
             if child.suits_readers:
@@ -130,6 +161,7 @@ class ReaderPlacement:
 
     def _may_return(self, step: Derived, plan: _Return) -> bool:
         is_ready = is_away(step) and step.next is None and plan.envelope is step.envelope
+        is_ready &= self._context.now >= step.placement.returns_at
         is_ready &= step.suits_readers and not step.parent.recovers
         # An absent device may send events again, on which the old code has failed.
         is_ready &= all(map(step.root.outlet, step.root.devices))
@@ -156,7 +188,7 @@ class ReaderPlacement:
         members, leaving = self._context.members, self._context.leaving
         readers = [each.node for each in step.root.outlets.values() if each.source]
         near = (each.node for each in step.stages.values())
-        places = [*readers, *near, *central_brokers(members)]
+        places = [*readers, *near, *self._sources.places_of(step.root)]
         hosts = (members[e] for e in places if e in members and e not in leaving)
         return next((each.name for each in hosts if each.is_broker or each.pool), "")
 

@@ -23,7 +23,9 @@ from activebroker.protocol.status import NodeStatus, combined
 def steps_in(context: Context, pool: Pool) -> list[Derived]:
     """The last steps of the plans that keep to a pool, parents first."""
     own = (e for e in context.graph.derived_downwards() if pool_with(context.pools, e) is pool)
-    return [e for e in own if not (e.closed or e.stopped or e.outer or e.at == SUPPLIER)]
+    return [
+        e for e in own if not (e.closed or e.stopped or e.outer or e.at == SUPPLIER or is_away(e))
+    ]
 
 
 def spread(context: Context, moves: Moves, body: Spread) -> Change[None]:

@@ -104,13 +104,10 @@ def _with_backfill(
 
 
 def _start_replays(membership: Membership, steps: Sequence[Recorded]) -> None:
-    replaying: set[str] = set()
-    for step in (each.step for each in steps):
-        if step.since or replaying & {*step.parents}:
-            replaying.add(step.name)
-            if step.kind in ("sink", "log", "table"):
-                with suppress(UnknownChannel):  # shards, which are not held back
-                    membership.request(StartReplay(step.parents[0]))
+    if any(each.step.since for each in steps):
+        for step in (each.step for each in steps if each.step.kind in ("sink", "log", "table")):
+            with suppress(UnknownChannel):  # shards, which have no backfill
+                membership.request(StartReplay(step.parents[0]))
 
 
 def record(
@@ -143,6 +140,12 @@ def carry_out(
     place = continuing(recorder.recording.place, before) or before
     division = Division(steps, place, info, key)
     steps = division.steps
+    holds = any(at.holds for each in steps for at in each.step.since.values())
+    if holds and (place is not None or any(each.step.shard for each in steps)):
+        raise InvalidOption(
+            "A pipeline at several places takes no backfill. Apply it without at= and with the "
+            "backfill, and divide it when that has ended."
+        )
     if unread := [each.step.name for each in steps if each.step.shard or each.step.gathers]:
         info = _read(membership, name, patience, [*info.running, *unread])
     comparison = Comparison(membership, name, steps, info, patience, prune, place, division.heirs)

@@ -109,7 +109,8 @@ def _of_column(column: pa.Array) -> Hashes:
         return _of_values(column.to_pylist())
     if column.null_count:
         found[_bits(column, 0) == 0] = _OTHER
-    return found
+    hashes: Hashes = found
+    return hashes
 
 
 def _numbers(column: pa.Array, dtype: str, count: int) -> npt.NDArray[Any]:

@@ -72,11 +72,11 @@ class KafkaSink(DivisibleSink):
         WRITTEN.append(written := (self.url.host, self._topic))
         self._opened.callback(WRITTEN.remove, written)
         self._protobuf = None if options.registry else protobuf_of(self.url)
-        self._writer = None
+        self._encoder = None
         if options.registry is not None:
-            self._writer = Writer(self.url, options)
-            self._opened.callback(self._writer.close)
-            self._writer.prepare(options)
+            self._encoder = Writer(self.url, options)
+            self._opened.callback(self._encoder.close)
+            self._encoder.prepare(options)
         self._cluster = cluster = Cluster(self.url, options)
         self._opened.callback(cluster.close)
         self._marks = Marks(cluster, options.marks_topic, context.id)
@@ -155,8 +155,8 @@ class KafkaSink(DivisibleSink):
 
     def _encoded(self, batch: Batch) -> tuple[list[Any], list[Any]]:
         """The events as JSON values or texts, and the values of their messages."""
-        encoder = self._writer or self._protobuf
-        takes_json = self._writer.takes_json if self._writer else not self._protobuf
+        encoder = self._encoder or self._protobuf
+        takes_json = self._encoder.takes_json if self._encoder else not self._protobuf
         rows: list[Any] = json_messages(batch) if takes_json else contents_with_floats(batch)
         values = rows
         if self._omitted:

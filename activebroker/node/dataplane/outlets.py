@@ -462,6 +462,9 @@ class Outlets:
         if spec.target == self._context.here:
             self._plane.under_way.append(Arrival(spec.inlet, spec.id, item))
             return
+        stage = self._plane.stages.built.get(spec.outlet) if isinstance(item, FlowEnded) else None
+        if stage and not (stage.spec.spooled or (stage.spec.recovers and stage.progress.recovers)):
+            self._plane.ended_flows.append((spec.id, stage.spec.channel))
         if not isinstance(item, Chunk):
             self._context.send(spec.target, item, ())
             return

@@ -57,6 +57,8 @@ class Plane:
         self.blocks = Blocks(context)
         self.tables = TableReplicas(context)
         self.stopped: dict[int, Error] = {}  # outlets whose filter was stopped, and why
+        # The last flows from filters at suppliers that have ended, with their channels.
+        self.ended_flows: deque[tuple[int, str]] = deque(maxlen=4096)
         self.under_way: deque[Body | Arrival | SharedArrival] = deque()  # within this node
         self.facts: deque[Fact] = deque()  # for other parts of this node
         self.touched: dict[int, None] = {}  # outlets and stages that may be able to continue

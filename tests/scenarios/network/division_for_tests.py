@@ -25,7 +25,7 @@ BROKERS = "atlanta", "dallas", "reno"
 
 class Divided(Scene):
     def __init__(self, seed: int = 0, **options: Any) -> None:
-        super().__init__(seed, brokers=BROKERS, **options)
+        super().__init__(seed, **{"brokers": BROKERS} | options)
         self.topic = self.net.systems["in"] = Topic(self.net.random, 0, 3)
         self.topic.is_divided = self.topic.is_elastic = True
         self.written: list[Batch] = []  # by all sinks

@@ -59,3 +59,19 @@ def test_events_for_the_predecessor_are_published_again():
     scene = Overtaken(None, 0)
     scene.consumer_is_heard_first()
     assert scene.outcome() == (["0", "1", "2"], [])
+
+
+def test_output_in_a_flow_that_a_move_has_ended_is_a_gap():
+    scene = Overtaken(All, 1)
+    scene.unsubscribe(scene.sink)
+    scene.sink = scene.subscribe("west", scene.derive(All, "consumer", "f0", host="west", name="g"))
+    scene.net.network.cut("east", "west", 60.0)
+    scene.source.publish(0)
+    scene.begin_move("g", "hub")
+    scene.net.run_for(1.0)
+    (east := scene.host("east")).pause()
+    scene.net.run_for(15.0)
+    scene.net.network.heal()
+    east.resume()
+    scene.net.run_for(1.0)
+    assert scene.outcome() == (["2"], [("output_lost", "A", 1, 1)])

@@ -1,7 +1,7 @@
 """Stateless steps beside the readers of a divided source, while those readers come and go."""
 
 import pytest
-from division_for_tests import Divided, records_in
+from division_for_tests import BROKERS, Divided, records_in
 from scene_for_tests import FOUND_LOST
 from test_absent_devices import Device
 from test_letters_in_crashes import mend
@@ -133,3 +133,23 @@ def test_a_change_waits_until_the_events_of_dead_letters_are_not_read_again():
     scene.net.run_for(8.0)
     assert change.done and change.error is None
     assert not sink.traces and len(scene.ask("west", errors).letters) == 3
+
+
+def test_a_step_whose_readers_keep_dying_runs_with_checkpoints_for_a_while():
+    scene = Divided(brokers=(*BROKERS, "erie", "fargo"))
+    scene.add_source("atlanta", "dallas", "reno", "erie", "fargo")
+    scene.net.run_for(1.0)
+    step = scene.derive(Choosy, "supplier")
+    sink = scene.subscribe("west", step)
+    scene.append(60, over=45.0)
+    for name in BROKERS:
+        assert scene.derived(step).at == "supplier"
+        scene.net.run_for(1.0)
+        scene.net.crash(name)
+        scene.net.run_for(FOUND_LOST)
+    assert scene.derived(step).recovers
+    assert "died repeatedly" in scene.derived(step).placement.instead
+    scene.net.run_for(70.0)
+    assert sorted(scene.places(step)) == ["erie", "fargo"]
+    assert records_in(sink.intake.batches) == scene.due((2, 3))
+    assert not sink.intake.gaps
