@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 
 import pytest
@@ -283,3 +284,26 @@ def test_a_fabric_without_ray_refuses_it():
 def test_a_bad_option_is_named(options):
     with pytest.raises(InvalidOption, match=f"RayPlace\\({next(iter(options))}="):
         RayPlace(**options)
+
+
+@pytest.mark.slow(ci=True)
+def test_a_step_of_a_pipeline_keeps_its_own_actors_from_revision_to_revision(fabric):
+    def shop(fabric, factor=2):
+        def scaled(each):
+            return {"n": factor * each["n"], "pid": os.getpid()}
+
+        numbers = fabric.channel("numbers", ab.Json)
+        numbers.map(scaled, stateless=True, at=RayPlace(actors=2, cpus=0), name="scaled")
+
+    fabric.apply(shop)
+    numbers, got = fabric.channel("numbers", ab.Json), []
+    with fabric.channel("scaled").subscribe(timeout=60) as events, numbers.supplier() as supplier:
+        for factor in (2, 3):
+            changes = fabric.apply(partial(shop, factor=factor), name="shop")
+            assert changes.summary == ("no changes" if factor == 2 else "1 changed")
+            supplier.publish_batch([{"n": n} for n in range(100)])
+            got += [each.content for each in islice(events, 100)]
+    assert [each["n"] for each in got] == [*range(0, 200, 2), *range(0, 300, 3)]
+    assert len({each["pid"] for each in got}) == 2
+    fabric.apply(lambda fabric: None, name="shop", prune=True)
+    until(lambda: not pool_actors(), "the actors have ended")

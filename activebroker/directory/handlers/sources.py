@@ -93,7 +93,7 @@ class Sources:
                 f"Channel {channel.name!r} is derived: its events come from its filter. Add the "
                 f"source to a channel such as {channel.root.name!r}."
             )
-        source, pool = self.all.get(name), body.readers and body.readers.pool
+        source, pool = self.all.get(name), body.readers.pool if body.readers else None
         if source is None and pool is not None:
             self._pools.release(started := self._pools.started(pool))
             body = replace(body, at=self._context.places_in(started)[0])
@@ -182,7 +182,7 @@ class Sources:
     def change(self, body: ChangeSource) -> Change[None]:
         yield from ()
         source = self._named(body.name)
-        if (pool := body.readers and body.readers.pool) is not None:
+        if (pool := body.readers.pool if body.readers else None) is not None:
             self._pools.release(started := self._pools.started(pool))
             body = replace(body, place=self._context.places_in(started)[0])
         if body.place:

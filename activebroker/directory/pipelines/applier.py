@@ -606,7 +606,7 @@ def _derivation(revision: Revision, places: Places, step: Step, at: str) -> Deri
 
 def _pools(revision: Revision, steps: Iterable[Step]) -> Iterator[PoolSpec]:
     """The pools that these steps of a revision need."""
-    common = revision.place and revision.place.pool
+    common = revision.place.pool if revision.place else None
     return filter(None, (common if each.at == READERS else each.pool for each in steps))
 
 

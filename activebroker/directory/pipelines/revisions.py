@@ -87,7 +87,7 @@ def running(
         if source is not None and not source.removed:
             stored, parents = source.stored, (source.channel.name,)
             step = Step(name, "source", parents, stored.type, stored.at, connector=stored.spec)
-            pool = stored.readers and stored.readers.pool
+            pool = stored.readers.pool if stored.readers else None
             step = replace(step, keep=stored.keep, readers=stored.readers, pool=pool)
             found[name] = Running(step, obstacle=owners.get(name, ""))
         elif isinstance(channel, Derived) and not channel.closed:
@@ -126,7 +126,7 @@ def _describe(context: Context, channel: Derived) -> Running:
         connector=channel.spec if isinstance(channel, Sink) else None,
         shard=channel.shard,
         gathers=channel.definition.gathers,
-        pool=pool and pool.spec,
+        pool=pool.spec if pool else None,
     )
     ledger, children = ledger_of(context, channel), context.graph.children(channel)
     return Running(

@@ -33,7 +33,8 @@ def without_repeats(
     def is_new(letter: Letter) -> bool:
         if (stream := streams.get(letter.supplier)) is None or letter.seq < 0:
             return True
-        return (stream, letter.seq) > last.get(letter.supplier, NOWHERE)
+        before: Offset = last.get(letter.supplier, NOWHERE)
+        return (stream, letter.seq) > before
 
     new = [(each, tuple(filter(is_new, each.letters))) for each in failed]
     highest: dict[str, int] = {}

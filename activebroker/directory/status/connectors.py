@@ -84,7 +84,8 @@ class Connectors:
             name, runs, is_divided = spec.name, connector.runs, bool(connector.stored.readers)
             places = [run.member.name for run in runs] or [connector.stored.at]
             ids = [reader_id(spec.id, run.number) for run in runs] or [spec.id]
-            own = zip(runs or [None], map(reported, places, ids), strict=True)
+            each_run: list[Run | None] = [*runs] or [None]
+            own = zip(each_run, map(reported, places, ids), strict=True)
             activity = combined([_of_source(self._context, connector, *each) for each in own])
             if runs and not activity.error:
                 for each in stopped_below(self._context.graph, connector.channel)[:1]:

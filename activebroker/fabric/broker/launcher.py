@@ -206,7 +206,8 @@ class _Pool:
             sample = sample_of(load.steps, earlier.steps, *times)
         else:
             sample = shared_sample(load.shared, earlier.shared, *times)
-            self._lag, most = sample and sample.lag, max(spec.least, min(most, load.shared.shares))
+            self._lag = None if sample is None else sample.lag
+            most = max(spec.least, min(most, load.shared.shares))
         if sample is None:
             return
         present = len(sample.loads)

@@ -136,7 +136,7 @@ def carry_out(
     key, is_alone = membership.signing_key, recorder.is_alone
     table_steps = [step for table in tables.values() for step in table._steps(key, is_alone)]
     info = _match(membership, name, steps, table_steps, patience := _patience(timeout))
-    before = info.last and info.last.place
+    before = info.last.place if info.last else None
     place = continuing(recorder.recording.place, before) or before
     division = Division(steps, place, info, key)
     steps = division.steps

@@ -62,7 +62,7 @@ def continuing(places: Readers | None, before: Readers | None) -> Readers | None
     """Places whose pool, if its actors would be started alike, is the one that there is."""
     if places is None or places.pool is None:
         return places
-    return replace(places, pool=_same_pool(places.pool, before and before.pool))
+    return replace(places, pool=_same_pool(places.pool, before.pool if before else None))
 
 
 def _same_pool(new: PoolSpec, old: PoolSpec | None) -> PoolSpec:

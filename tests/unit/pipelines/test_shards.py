@@ -1,0 +1,116 @@
+"""Steps in shards give the results of the same steps at one broker."""
+
+import json
+import random
+from dataclasses import dataclass
+
+import pytest
+
+import activebroker as ab
+from activebroker.windows import Aggregate, Count, IntervalJoin, Session, Sum, Tumbling
+
+BROKERS = ["atlanta", "dallas", "erie"]
+
+
+@dataclass(frozen=True)
+class Step:
+    order: int
+    at: int
+
+
+def steps(seed):
+    """Out of order, so that some are late."""
+    rng = random.Random(seed)
+    return [Step(rng.randrange(12), max(0, at - rng.randrange(15))) for at in range(400)]
+
+
+def outcome(declare, at):
+    """The results and the late events of a step of two channels."""
+
+    def shop(fabric):
+        declare(fabric, fabric.channel("placed", Step), fabric.channel("paid", Step))
+
+    with ab.Fabric(brokers=BROKERS) as fabric:
+        assert not fabric.apply(shop, at=at).serial
+        channels = [fabric.channel(name, Step) for name in ("placed", "paid")]
+        with (result := fabric.channel("result")).subscribe(timeout=30) as results:
+            suppliers = [each.supplier("s") for each in channels]
+            for seed, supplier in enumerate(suppliers):
+                supplier.publish_batch(steps(seed))
+            for each in (*suppliers, *channels):
+                each.close()
+            got = sorted(repr(each.content) for each in results)
+        return got, sorted((each.supplier, each.seq) for each in result.errors)
+
+
+TIMED = {"key": "order", "time": "at", "lateness": 5}
+DECLARATIONS = {
+    "session": lambda fabric, placed, paid: placed.derive(
+        Aggregate(Session(10), **TIMED, late="event", n=Count()), name="result"
+    ),
+    "selective": lambda fabric, placed, paid: placed.derive(
+        Aggregate(Tumbling(20), **TIMED, where=lambda e: e.order > 8, n=Count()), name="result"
+    ),
+    "join": lambda fabric, placed, paid: fabric.derive(
+        [placed, paid], IntervalJoin(**TIMED, between=(0, 9), how="left"), name="result"
+    ),
+}
+
+
+@pytest.mark.parametrize("name", DECLARATIONS)
+def test_shards_have_the_results_and_the_late_events_of_the_whole(name):
+    results, late = outcome(DECLARATIONS[name], None)
+    assert results and (late or name == "selective")
+    assert outcome(DECLARATIONS[name], BROKERS) == (results, late)
+
+
+class Numbered(ab.FIFOFilter):
+    count = 0
+
+    def enqueue(self, event):
+        self.count += 1
+        self.forward(Step(self.count, event.content.at))
+
+
+def test_a_window_below_shards_by_supplier_waits_only_for_their_own_suppliers(tmp_path):
+    for part in range(6):
+        lines = (json.dumps({"order": 0, "at": at}) for at in range(10 * part, 10 * part + 10))
+        (tmp_path / f"part-{part}.jsonl").write_text("\n".join(lines))
+
+    def shop(fabric):
+        placed = fabric.channel("placed", Step)
+        placed.add_source(f"{tmp_path}/", shared=True, paused=True, keep=True, name="files")
+        placed.derive(Numbered, name="numbered")
+
+    with ab.Fabric(brokers=BROKERS) as fabric:
+        assert "3 shards by supplier" in str(fabric.apply(shop, at=BROKERS))
+        window = Aggregate(Tumbling(10), time="at", orders=Sum("order"))
+        with fabric.channel("numbered").derive(window).subscribe(timeout=30) as results:
+            fabric.connector("files").resume()
+            first = next(iter(results)).content
+    assert (first.start, first.orders) == (0, 55)
+
+
+class Transfer(ab.KeyedFilter):
+    key, shared = "order", True
+
+    def enqueue(self, event):
+        self.forward(Step(int(str(event.content.order + 1)), event.content.at))
+
+
+def test_a_sink_reports_a_key_that_a_step_above_has_changed(tmp_path):
+    def shop(fabric):
+        moved = fabric.channel("placed", Step).derive(Transfer)
+        options = {"format": "jsonl", "shared": True, "partition_by": "order"}
+        moved.add_sink(f"{tmp_path}/", name="out", **options)
+
+    with ab.Fabric(brokers=BROKERS) as fabric:
+        fabric.apply(shop, at=BROKERS)
+        with fabric.channel("placed", Step).supplier() as supplier:
+            supplier.publish_batch(steps(0))
+        (sink := fabric.connector("out")).errors.wait(1, 30)
+        assert all(each.error.startswith("KeyChanged: ") for each in sink.errors)
+        assert list(sink.errors)
+        sink.close()
+    files = (each for each in tmp_path.glob("order=*/*.jsonl"))
+    assert sum(len(each.read_text().splitlines()) for each in files) == 400
