@@ -315,7 +315,13 @@ def _connectors(connectors: list[ConnectorStatus]) -> Table:
         parsed, lag = (each.parsed, each.lag) if reads else (None, None)
         counts = each.read if reads else each.written, parsed, each.failed, lag
         numbers = ("" if count is None else _count(count) for count in counts)
-        return each.name, way, each.at, each.state, *numbers
+        return (
+            each.name,
+            way,
+            ", ".join(dict.fromkeys(each.places)) or each.at,
+            each.state,
+            *numbers,
+        )
 
     headings = ("name", "from → to", "place", "state", ">records", ">parsed", ">failed", ">lag")
     return _table("Sources and sinks", headings, map(row, connectors))

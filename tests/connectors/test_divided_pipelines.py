@@ -2,17 +2,18 @@
 
 import json
 from collections import Counter, defaultdict
+from contextlib import closing, suppress
 from dataclasses import asdict, dataclass
 
 import kafka_calls_for_tests as fixtures
 import pytest
 from brokers_for_tests import until
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions
 from kafka_for_tests import WAIT
 
 import activebroker as ab
-from activebroker.core.errors import ApplyFailed, InvalidFilter, InvalidOption
+from activebroker.core.errors import ApplyFailed, ConnectorFailed, InvalidFilter, InvalidOption
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
 
 kafka = fixtures.kafka
@@ -107,7 +108,7 @@ def test_a_source_and_a_sink_are_divided_among_brokers(fabric, folder, tmp_path)
     source = payments.add_source(f"{folder}/", at=BROKERS, shared=True)
     source.wait(WAIT)
     assert sink.status()["places"] == tuple(BROKERS[:2])
-    assert source.status()["read"] == 600
+    assert (source.status()["read"], source.status()["places"]) == (600, tuple(BROKERS))
     sink.move(BROKERS[1:])
     assert sorted(sink.status()["places"]) == BROKERS[1:]
     sink.close()
@@ -283,3 +284,39 @@ def test_kafka_to_kafka_begins_at_one_place_and_is_divided_twice(kafka, fabric):
     assert as_windows(got) == expected
     assert all(own == sorted(own) for own in by_card(got, "start").values())
     assert not (list(fabric.channel("minutes").errors) or fabric.connector("out").gaps())
+
+
+def read_at(fabric, url, at, **options):
+    channel = fabric.channel(f"read-at-{len(at)}", Payment)
+    with channel.subscribe(timeout=WAIT) as events:
+        channel.add_source(url, at=at, follow=False, **options).wait(WAIT)
+        bad = len(list(channel.errors))
+        channel.close()
+        return sorted(each.content.at for each in events), bad
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.xdist_group("kafka")
+def test_all_readers_heed_a_group_that_has_offsets_of_some_partitions(kafka, fabric):
+    topic = kafka.topic(3)
+    produce(kafka, topic, range(9), 3)
+    with closing(Consumer(kafka.config() | {"group.id": topic})) as consumer:
+        until(lambda: commits(consumer, TopicPartition(topic, 0, 1)), "the group has an offset")
+    url = f"kafka://{kafka.plain}/{topic}"
+    assert read_at(fabric, url, BROKERS, group=topic, start="latest") == ([*range(1, 9)], 0)
+
+
+def commits(consumer, offset):
+    with suppress(KafkaException):  # its coordinator is still loading
+        return consumer.commit(offsets=[offset], asynchronous=False)
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.xdist_group("kafka")
+def test_a_partition_of_bad_records_fails_no_reader_unless_all_are_bad(kafka, fabric):
+    url = f"kafka://{kafka.plain}/{(topic := kafka.topic(3))}"
+    kafka.send(topic, [b"junk"] * 25, partition=2)
+    with pytest.raises(ConnectorFailed, match="cannot be read"):
+        read_at(fabric, url, BROKERS[:2])
+    produce(kafka, topic, range(10), 2)
+    assert read_at(fabric, url, BROKERS) == ([*range(10)], 25)

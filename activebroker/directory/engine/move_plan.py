@@ -159,7 +159,7 @@ def plan_move(
     outputs: dict[str, list[FlowSpec]] = {node: [] for node in new_outlets}
     out_flows: list[Flow] = []
     for node, outlet in new_outlets.items():
-        for inlet in channel.inlets.values():
+        for inlet in channel.wanting:
             flow = Flow(graph.new_id(), channel, outlet, inlet)
             out_flows.append(flow)
             after = tuple(each.id for each in old_flows if each.inlet.id == inlet.id)

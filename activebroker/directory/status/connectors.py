@@ -82,11 +82,15 @@ class Connectors:
         if isinstance(connector, Source):
             spec, kind, channel = connector.stored.spec, "source", connector.channel.name
             name, runs, is_divided = spec.name, connector.runs, bool(connector.stored.readers)
-            places = [run.member.name for run in runs] or [connector.stored.at]
-            ids = [reader_id(spec.id, run.number) for run in runs] or [spec.id]
-            each_run: list[Run | None] = [*runs] or [None]
+            last = [each.name for each in connector.started] if is_divided else []
+            places = [run.member.name for run in runs] or last or [connector.stored.at]
+            numbers = [run.number for run in runs] or range(len(places))
+            ids = [reader_id(spec.id, number) for number in numbers]
+            each_run: list[Run | None] = [*runs] or [None] * len(places)
             own = zip(each_run, map(reported, places, ids), strict=True)
             activity = combined([_of_source(self._context, connector, *each) for each in own])
+            if not runs and connector.stored.outcome is not None:  # that of all readers
+                activity = _of_source(self._context, connector, None, None)
             if runs and not activity.error:
                 for each in stopped_below(self._context.graph, connector.channel)[:1]:
                     why = f"The filter of channel {each.whole.name!r} was stopped. {UNTIL_REPAIR}"

@@ -229,7 +229,8 @@ class Comparison:
         # A step that an operator has moved stays there until the pipeline names another place.
         if step.at != ANYWHERE and _places(step) not in (_places(old), _places(before)):
             self._moved.append(step.name)
-            self._note("moved", step, f"from {_places(old)} to {_places(step)}")
+            shards = "its shards move, the first " * (step.shard is not None)
+            self._note("moved", step, f"{shards}from {_places(old)} to {_places(step)}")
         return step
 
     def _shown(self, name: str) -> str:

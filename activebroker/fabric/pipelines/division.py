@@ -37,6 +37,7 @@ from activebroker.fabric.requests.division import (
 from activebroker.fabric.requests.partitioning import KEY_GROUPS
 from activebroker.filters.filter import Union
 from activebroker.filters.partitioned.shard import Exchange, Key, Shard
+from activebroker.io.source import DivisibleSource
 from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, Heir, PipelineInfo, Step
 from activebroker.protocol.pools import PoolSpec
 from activebroker.protocol.sources import Readers
@@ -125,11 +126,37 @@ class Division:
     def _source(self, recorded: Recorded) -> Recorded:
         if (places := self._places_of(recorded)) is None or recorded.connector is None:
             return recorded
-        if not (why := why_undivided(recorded.connector)):
+        if not (why := why_undivided(recorded.connector) or self._why_one_stream(recorded)):
             readers = readers_of(recorded.connector, places)
             return _with(_at(recorded, places), readers=readers)
         found = _serial(recorded, places, why)
         return _with(found, readers=replace(places, count=1)) if found.step.pool else found
+
+    def _why_one_stream(self, source: Recorded) -> str:
+        """Why a source of files keeps one reader. Several would split its one stream."""
+        assert isinstance(source.connector, DivisibleSource)
+        running = self._running.get(source.step.name)
+        if source.connector._is_elastic or (
+            running and running.readers and running.readers.count > 1
+        ):
+            return ""
+        if running is not None:
+            return "its positions are those of one reader"
+        for step in () if source.places else self._ordered_below(source.step.parents[0]):
+            return f"{step.name!r} depends on the order of its files; an at= of its own divides it"
+        return ""
+
+    def _ordered_below(self, name: str) -> Iterator[Step]:
+        """The steps whose results depend on the order of suppliers, or on which these are."""
+        for child in self._children[name]:
+            step, sink = child.step, child.connector
+            if step.kind == "filter" and step.envelope is not None:
+                if step.envelope.is_independent or step.is_union:
+                    yield from self._ordered_below(step.name)
+                elif not (step.envelope.shared and step.envelope.alignment):
+                    yield step
+            elif sink is None or why_undivided(sink) or key_of(sink, child.inputs[0]) != ():
+                yield step
 
     def _lay(self, recorded: Recorded) -> list[Recorded]:
         step = recorded.step

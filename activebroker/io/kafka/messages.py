@@ -4,7 +4,7 @@ loops over messages are left to `map`, and what only wanted records need is comp
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from itertools import chain, islice
@@ -265,8 +265,11 @@ class Readability:
         self._bad = 0  # in a row
         self._was_good = False
 
-    def check(self, topic: str, runs: Collection[Run]) -> None:
-        """Call it before any of the runs is returned. Raises ConnectorFailed."""
+    def check(
+        self, topic: str, runs: Collection[Run], elsewhere: Callable[[], Iterable[Run]]
+    ) -> None:
+        """Call it before any of the runs is returned. `elsewhere` samples the partitions of other
+        readers. Raises ConnectorFailed."""
         if self._options.on_unreadable == "skip":
             return
         bad: list[BadRecord] = []
@@ -278,7 +281,9 @@ class Readability:
         self._bad += len(bad)
         is_framed = all(each.data[:1] == b"\0" for each in bad)
         most = LATER_BAD if self._was_good else FIRST_BAD_FRAMED if is_framed else FIRST_BAD
-        if bad and self._bad >= most:
+        if bad and self._bad >= most and any(e.faults(self._type) is None for e in elsewhere()):
+            self._bad, self._was_good = 0, True
+        elif bad and self._bad >= most:
             hint = " If they have schema ids, give the option `registry`."
             hint *= is_framed and self._options.registry is None
             raise ConnectorFailed(

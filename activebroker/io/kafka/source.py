@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import filterfalse, groupby
 from typing import Any
@@ -36,6 +36,7 @@ from activebroker.records import BadRecord, Block, JsonMessages, Mappings
 VERSION = 2  # of positions; the first has no number
 MEASURE = 5.0  # seconds for the cluster to say where partitions end
 READ_BYTES, OVERHEAD = 8 << 20, 100  # in one read, and what a message counts besides its value
+SAMPLED = 20  # records of a partition, which show whether it can be read
 AT_ONCE = 256  # messages: they stay in the processor's cache, and start no garbage collection
 _OUT_OF_RANGE = {KafkaError._AUTO_OFFSET_RESET, KafkaError._LOG_TRUNCATION}
 
@@ -89,6 +90,7 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
         parts = self._own(every := self._select(positions))
         # The other readers may have stored their first positions before this one has.
         self._initial = max((e.get("initial", 0) for e in positions.values()), default=len(every))
+        self._from_end = any("from_end" in each for each in positions.values())
         is_first = not positions
         positions = {name: each for name, each in positions.items() if self._owns(name)}
         share = share_of(len(parts) or 1)
@@ -235,10 +237,12 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
 
     def _starts(self, parts: list[Part]) -> dict[Part, int]:
         """Where a new source begins."""
-        stored = self._group.offsets(parts) if self._options.group else {}
+        every = list(self._topics.parts.values())  # all readers have to decide alike
+        found = self._group.offsets(every) if self._options.group else {}
+        stored = {part: found[part] for part in parts if part in found}
         if self._since is None:
-            latest = self._options.start == "latest" and not (stored or self._awaited)
-            return self._offsets(parts, end=latest) | stored
+            self._from_end |= self._options.start == "latest" and not (found or self._awaited)
+            return self._offsets(parts, end=self._from_end) | stored
         if stored or self._since > time.time() * 1000:
             why = "the group's offsets take its place" if stored else "it is in the future"
             log.warning("%s may not begin at `start`: %s.", self.url, why)
@@ -299,7 +303,8 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
             if (room := room - size) > 0 and not self._faults:
                 messages = consume(self._count, 0)
         for topic, parts in groupby(sorted(runs), lambda part: part[0]):
-            self._readability[topic].check(topic, [runs[part] for part in parts])
+            elsewhere = partial(self._foreign_runs, topic)
+            self._readability[topic].check(topic, [runs[part] for part in parts], elsewhere)
         read = []
         for partition, run in runs.items():
             if run.after > self._next[partition]:
@@ -311,6 +316,20 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
         self._keep_pace(read, most - room, at_end)
         self._read_size.note(most - room, time.monotonic())
         return sorted(read, key=lambda each: each.times[0] if each.times else 0)
+
+    def _foreign_runs(self, topic: str) -> Iterator[Run]:
+        """The last records of each partition of a topic that another reader has."""
+        named = self._topics.parts.items()
+        parts = [part for name, part in named if part[0] == topic and not self._owns(name)]
+        firsts, ends = self._offsets(parts), self._offsets(parts, end=True)
+        for part in (each for each in parts if firsts[each] < ends[each]):
+            start = max(firsts[part], ends[part] - SAMPLED)
+            with closing(self._cluster.consumer(self._group.name)) as consumer:
+                consumer.assign([TopicPartition(*part, start)])
+                found = consumer.consume(1, self._cluster.timeout) + consumer.consume(SAMPLED, 0)
+            if messages := list(filterfalse(Message.error, found)):
+                (run := Run(self._format, start, None, None)).add(messages)
+                yield run
 
     def _keep_pace(self, read: list[Records], nbytes: int, at_end: set[Part]) -> None:
         pace, count = self._pace, sum(len(each.block) for each in read)
@@ -361,7 +380,7 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
         after = self._next[partition]
         position = {"version": VERSION, "offset": after, "topic": self._topics.ids[partition[0]]}
         if self._reader[1] > 1 and not self._topics.is_pattern:
-            position["initial"] = self._initial
+            position |= {"initial": self._initial} | ({"from_end": True} if self._from_end else {})
         if (deleted := self._deleted.get(partition)) is not None:
             position["deleted"] = deleted
         asked = TopicPartition(*partition)

@@ -190,6 +190,9 @@ class StoreTarget:
             store.lost_answers -= 1
             raise ConnectionError("planted")
 
+    def complete(self) -> None:
+        pass  # each commit is visible
+
     def finish(self) -> None:
         self._store.finished = True
 

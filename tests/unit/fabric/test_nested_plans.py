@@ -135,7 +135,7 @@ def test_a_partitioner_that_moves_after_half_an_upgrade_serves_both_versions(fab
 
     channel = fabric.channel("orders", Entry).derive(Payments, at=BROKERS, groups=3, name="j")
     with channel.subscribe(timeout=30) as events:
-        publish(fabric, "orders", [8], 99)  # not of the first key group
+        publish(fabric, "orders", [9], 99)  # not of the first key group
         with pytest.raises(UpgradeFailed, match="changed in part"):
             channel.upgrade(Refunds, migrate=migrate)
         publish(fabric, "orders", range(8), -1)

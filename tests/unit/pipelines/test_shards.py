@@ -79,7 +79,9 @@ def test_a_window_below_shards_by_supplier_waits_only_for_their_own_suppliers(tm
 
     def shop(fabric):
         placed = fabric.channel("placed", Step)
-        placed.add_source(f"{tmp_path}/", shared=True, paused=True, keep=True, name="files")
+        placed.add_source(
+            f"{tmp_path}/", shared=True, paused=True, keep=True, name="files", at=BROKERS
+        )
         placed.derive(Numbered, name="numbered")
 
     with ab.Fabric(brokers=BROKERS) as fabric:
@@ -89,6 +91,35 @@ def test_a_window_below_shards_by_supplier_waits_only_for_their_own_suppliers(tm
             fabric.connector("files").resume()
             first = next(iter(results)).content
     assert (first.start, first.orders) == (0, 55)
+
+
+def test_files_keep_one_reader_for_a_step_that_depends_on_their_order(tmp_path):
+    def shop(fabric):
+        placed = fabric.channel("placed", Step)
+        placed.add_source(f"{tmp_path}/", shared=True, name="files")
+        placed.filter(lambda each: each.at > 0).derive(Numbered, name="numbered")
+
+    with ab.Fabric(brokers=BROKERS) as fabric:
+        serial = fabric.apply(shop, at=BROKERS, dry_run=True).serial
+    assert serial["files"].startswith("'numbered' depends on the order of its files")
+
+
+@pytest.mark.parametrize("then", [["dallas"], ["erie", "dallas", "atlanta"]])
+def test_the_union_of_shards_moves_before_and_after_its_first_consumer(tmp_path, then):
+    def shop(fabric):
+        window = Aggregate(Tumbling(1000), key="order", time="at", n=Count())
+        counts = fabric.channel("placed", Step).derive(window, name="counts")
+        counts.add_sink(f"{tmp_path}/", format="jsonl", shared=True)
+
+    with ab.Fabric(brokers=BROKERS) as fabric:
+        fabric.apply(shop, at=BROKERS)
+        with (placed := fabric.channel("placed", Step)).supplier() as supplier:
+            supplier.publish_batch(steps(0))
+            fabric.apply(shop, at=then, timeout=10)
+            results = fabric.channel("counts").subscribe(timeout=30)
+            fabric.apply(shop, at=BROKERS, timeout=10)
+        placed.close()
+        assert sum(each.content.n for each in results) == 400
 
 
 class Transfer(ab.KeyedFilter):
