@@ -142,7 +142,7 @@ def run(kafka: Any, name: str, places: int, events: int) -> tuple[float, list[fl
             source.resume()
             await_commit()
             wall, after = time.monotonic() - began, [cpu_seconds(each.pid) for each in brokers]
-            source.close()
+            fabric.apply(lambda _: None, name="pipeline", prune=True)
     check(name, WARM_UP + events, [json.loads(each.value()) for each in kafka.messages(out, 4)])
     return wall, [end - begin for begin, end in zip(before, after, strict=True)]
 

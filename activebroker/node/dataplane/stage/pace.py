@@ -35,6 +35,7 @@ class WorkPace:
         self._growth = growth
         self._fixed = 0.0  # seconds
         self._for_byte = 0.0  # and those beyond it
+        self._quickest = math.inf  # seconds for a byte
         self._limit = float(first)  # bytes
         self._taken = self._made = 0.0  # bytes, of which each piece with output forgets half
         self._last = first // growth  # bytes of the last pieces
@@ -55,6 +56,10 @@ class WorkPace:
     def bytes_in(self, seconds: float) -> float:
         return max(1.0, seconds / self._for_byte) if self._for_byte > 0 else math.inf
 
+    def most_in(self, seconds: float) -> float:
+        """As `bytes_in`, by the quickest recent piece: others may have waited for a core."""
+        return max(1.0, seconds / max(self._quickest, 1e-12))
+
     def seconds_for(self, nbytes: int) -> float:
         return (self._fixed + nbytes * self._for_byte) * self.sharers
 
@@ -72,5 +77,6 @@ class WorkPace:
         fixed = self._fixed
         allowed = max(WORK_SECONDS / sharers, min(AMORTISED * fixed, LONGEST / sharers), 2 * fixed)
         self._for_byte = (seconds - fixed) / taken
+        self._quickest = min(seconds / taken, 1.25 * self._quickest or math.inf)
         in_time = (allowed - fixed) / self._for_byte if self._for_byte else math.inf
         self._limit = min(in_time, max(max(2, GROWTH / sharers) * taken, self._limit))

@@ -38,7 +38,7 @@ from activebroker.node.dataplane.stage.hooks import InterceptHooks
 from activebroker.node.dataplane.stage.inbox import Item, StageInbox, size_of
 from activebroker.node.dataplane.stage.operators import UnionOperator, operator_for
 from activebroker.node.dataplane.stage.output_commit import OutputCommit
-from activebroker.node.dataplane.stage.pace import WORK_BYTES, WORK_SECONDS, WorkPace
+from activebroker.node.dataplane.stage.pace import WORK_SECONDS, WORK_BYTES, WORK_SECONDS, WorkPace
 from activebroker.node.dataplane.stage.piece import WorkPiece
 from activebroker.node.dataplane.stage.scheduler import Scheduler
 from activebroker.node.dataplane.stage.shared_replica import SharedReplica
@@ -210,6 +210,10 @@ class Processor:
         piece = self.outlet.room if self.operator.exact else self._limit
         piece = min(piece, self.operator.sizing.most)
         piece = piece if self.batcher is None else max(piece, self.batcher.least_bytes)
+        if self.spec.input.shard is not None and self._pace.is_known:
+            # Each reader's batch is split among all shards, and must not be cut much further.
+            each = min(self._pace.most_in(2 * WORK_SECONDS), self.operator.sizing.most)
+            piece = max(piece, each * max(2, self.senders))
         return STEPS * piece / self.senders
 
     @property
