@@ -192,14 +192,14 @@ def test_forgetting_a_device_that_a_recovered_window_awaits(spread):
     sink, device, other = scene.subscribe("west", "w"), Device(scene), scene.supplier("west", "A")
     other.publish(*[1] * 35)
     scene.net.run_for(3)
-    device.publish(*[0] * 15)
+    device.publish(*[3] * 15)  # of the key group that survives
     scene.net.run_until(lambda: len(results()) == 2)
     kill(scene, "east", "atlanta")
     assert not sink.intake.gaps
     scene.ask("west", ForgetDevice("x", "D"))
     scene.net.run_for(5)
     told = {(each.cause, each.supplier) for each in sink.intake.gaps}
-    whole = [(0, 0, 10), (0, 1, 10), (10, 0, 5), (10, 1, 10), (20, 1, 10)]
+    whole = [(0, 1, 10), (0, 3, 10), (10, 1, 10), (10, 3, 5), (20, 1, 10)]
     assert (sorted(results()), told) == (whole, {("input_lost", "D")} if spread else set())
 
 
