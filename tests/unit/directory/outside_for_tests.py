@@ -209,7 +209,7 @@ class Fabric:
             self.teardown,
             self.placement,
             self.leases,
-            Sources(self.context),
+            Sources(self.context, Pools(self.context)),
             Pools(self.context),
         )
 

@@ -389,6 +389,8 @@ DECLARED = (
 )
 # These need a cluster, packages from an index, or a server that answers.
 ONLY_COMPILED = (
+    "print(fabric.apply(shop, at=",
+    'source.move(["atlanta", "dallas", "erie"])',
     *("RayFabric(", "replace(pool", "aio.connect(", "large-orders", 'backfill="spark"'),
     "register(spark",
 )

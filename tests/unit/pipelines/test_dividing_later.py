@@ -319,7 +319,7 @@ class Numbered(ab.FIFOFilter[Payment]):
 def test_the_instances_of_suppliers_go_to_their_shards(fabric, tmp_path):
     def shop(fabric):
         payments = fabric.channel("payments", Payment)
-        payments.add_source(f"{tmp_path}/", shared=True, name="files")
+        payments.add_source(f"{tmp_path}/", shared=True, name="files", at=BROKERS)
         payments.map(lambda each: each).derive(Numbered, name="numbered")
 
     (tmp_path / "part-0.jsonl").write_text(json.dumps(asdict(payment(0))) + "\n")
