@@ -38,7 +38,7 @@ from activebroker.node.dataplane.stage.hooks import InterceptHooks
 from activebroker.node.dataplane.stage.inbox import Item, StageInbox, size_of
 from activebroker.node.dataplane.stage.operators import UnionOperator, operator_for
 from activebroker.node.dataplane.stage.output_commit import OutputCommit
-from activebroker.node.dataplane.stage.pace import WORK_SECONDS, WORK_BYTES, WORK_SECONDS, WorkPace
+from activebroker.node.dataplane.stage.pace import WORK_BYTES, WORK_SECONDS, WorkPace
 from activebroker.node.dataplane.stage.piece import WorkPiece
 from activebroker.node.dataplane.stage.scheduler import Scheduler
 from activebroker.node.dataplane.stage.shared_replica import SharedReplica
