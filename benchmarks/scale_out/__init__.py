@@ -1,0 +1,1 @@
+"""A divided pipeline at more and more brokers."""
