@@ -50,7 +50,7 @@ def _(original):
 
 FOUND = {
     "the merger forwards group after group": 1,
-    "the merger's checkpoint lacks what it holds": 3,
+    "the merger's checkpoint lacks what it holds": 47,
     "timers wait for an event of their own group": 1,
     "each group numbers its keys by itself": 1,
     "a dead supplier's incomplete round is forwarded": 22,
