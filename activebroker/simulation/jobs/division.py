@@ -60,7 +60,8 @@ def _at_readers(rng: random.Random, job: Job, may_fail: bool) -> tuple[Link, ...
         if first and first.kind in REPEATABLE and not (first.groups or first.fails):
             links[depth] = replace(first, at_supplier=True)
         elif spare := [e for e in REPEATABLE if all(link.kind != e for link in links)]:
-            kind = rng.choice(spare + [e for e in spare if e == "map" and may_fail] * 3)
+            likelier = [e for e in spare if may_fail and e in ("map",)]
+            kind = rng.choice([*spare, *likelier * 3])
             fails = may_fail and not job.kills and kind == "map"
             links.insert(depth, Link(kind, rng.randrange(64), at_supplier=True, fails=fails))
     return tuple(links)
