@@ -106,13 +106,13 @@ def test_key_groups_get_what_they_want_after_an_upgrade_that_failed_half_way(fab
     channel = joined(fabric)
     with channel.subscribe(timeout=30) as events:
         publish(fabric, "orders", range(8), 10)
-        publish(fabric, "orders", [8], 99)  # not of the first key group
+        publish(fabric, "orders", [9], 99)  # not of the first key group
         with pytest.raises(UpgradeFailed) as raised:
             channel.upgrade(Refunds, migrate=migrate)
         assert raised.value.cause == "partly_done"
         publish(fabric, "payments", range(8), -2)
         assert channel.upgrade(Refunds)
-        publish(fabric, "payments", [8], -2)
+        publish(fabric, "payments", [9], -2)
         channel.close()
         assert {cents for _, cents in take(events)} == {8, 97}
 
