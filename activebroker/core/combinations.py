@@ -53,6 +53,7 @@ class Feature(Enum):
     # What the channel is
     LOG = "a log"
     SINK = "a sink"
+    WEBHOOK = "a webhook"
     LETTER_SINK = "a sink of dead letters"
     SEQUENCER = "a sequencer"
     LOCAL_CONNECTOR = "a connector in a program or on a local file"
@@ -65,6 +66,7 @@ class Feature(Enum):
     UNTYPED = "an untyped channel"
     SOURCE = "a source"
     RELAY = "a relay"
+    SIBLINGS = "a `flat_map` at the readers above it"
     AT_DEVICE = 'a filter at `"supplier"` in a process with a spool'
     ABSENT_DEVICE = "state at a device that is away"
     CONSUMER_GROUP = "a named subscription"
@@ -211,6 +213,12 @@ REFUSALS = (
         (F.CAUSAL,),
         "the log counts the sequencer's output, and cannot tell which batches it has",
         "Create the channel without `order=`, or publish with a supplier",
+    ),
+    Refusal(
+        (F.LOG, F.JOIN, F.KEY_GROUPS, F.WEBHOOK),
+        (F.SIBLINGS,),
+        "such a step needs an offset for each event",
+        "Declare the step in the pipeline, or give the `flat_map` an `at=` of its own",
     ),
     Refusal(
         (F.KEYED,),

@@ -84,6 +84,8 @@ def thinned(
         spare[rows], spare[last] = True, False
         rows, marks = np.flatnonzero(spare), last
     counts = batch.seqs if by_seq and chunk.upto[1] < COUNTED else chunk.rows
+    if marks and _splits_siblings(counts, rows, marks):
+        rows, marks = np.union1d(rows, marks), []
     stream, pieces = chunk.upto[0], list[Piece]()
     certain = chunk.certain and isinstance(need, Paced)
     for some, mark in zip(
@@ -101,6 +103,13 @@ def thinned(
             upto = stream, int(counts[mark]) + 1
             pieces.append((Chunk(row, certain or is_progress(row), upto), first))
     return pieces
+
+
+def _splits_siblings(counts: Ints, rows: Ints, marks: list[int]) -> bool:
+    """Whether progress would have the offset of a wanted row, or of other progress."""
+    own, wanted = counts[marks], counts[rows]
+    is_wanted = wanted.searchsorted(own) < wanted.searchsorted(own, "right")
+    return bool(is_wanted.any() or (own[1:] == own[:-1]).any())
 
 
 def leaders(times: Times, scale: TimeScale, tracking: Tracking, wanted: Ints) -> Ints:

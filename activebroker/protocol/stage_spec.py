@@ -86,6 +86,7 @@ class StageSpec(msgspec.Struct, frozen=True):
     counted: Offsets = {}  # its output at suppliers that were away when it left them
     has_feed: bool = False  # a sink takes its dead letters
     inherits: Shard | None = None  # with a `successor`: the new state has only this shard's keys
+    siblings: bool = False  # several events of its input or its output may have one offset
 
     @property
     def known_as(self) -> str:

@@ -17,19 +17,21 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import psutil
+import pyarrow as pa
 
 import activebroker as ab
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
 from benchmarks.lib.processes import broker, workers
 from benchmarks.lib.tables import Figures
 
-PARTITIONS, CARDS, WARM_UP = 24, 1009, 2400
+PARTITIONS, WARM_UP = 24, 2400
 WINDOW = 60_000  # events, one for each millisecond
 WAIT = 0.005  # seconds for each event of the filter that waits
 
@@ -64,44 +66,73 @@ class RunningTotal(ab.KeyedFilter[Payment]):
         self.forward(Total(event.content.card, self.cents))
 
 
-def window() -> Aggregate:
-    return Aggregate(Tumbling(WINDOW), key="card", time="at", n=Count(), cents=Sum("cents"))
+def and_fee(each: Payment) -> Iterator[Payment]:
+    yield Payment(each.card, each.at, each.cents)
+    yield Payment(each.card, each.at, 30)
+
+
+def summed(batch: pa.Table) -> dict[str, Any]:
+    """Put the sum of each card and window into one of its rows, and 0 into the others."""
+    cards = batch["card"].combine_chunks().dictionary_encode().indices.to_numpy()
+    windows = batch["at"].to_numpy() // WINDOW
+    groups = (windows - windows.min()) * (cards.max() + 1) + cards
+    rows = np.empty(groups.max() + 1, np.int64)
+    rows[groups] = np.arange(len(batch))
+    cents = np.bincount(rows[groups], batch["cents"].to_numpy() + 30, len(batch))
+    return {"cents": cents.astype(np.int64)}
+
+
+def window(**options: Any) -> Aggregate:
+    return Aggregate(
+        Tumbling(WINDOW), key="card", time="at", n=Count(), cents=Sum("cents"), **options
+    )
+
+
+def combined(payments: ab.Channel[Payment]) -> ab.Channel[Any]:
+    """The window, with each batch aggregated at its reader. Its sums would not survive a crash."""
+    sums = payments.map_batches(summed, batch_size=1 << 16, deterministic=True)
+    return sums.derive(window(where=lambda each: each.cents > 0))
 
 
 @dataclass(frozen=True)
 class Job:
     events: int
     steps: Callable[[ab.Channel[Payment]], ab.Channel[Any]]
+    has_windows: bool = False
 
 
 JOBS = {
-    "window": Job(1_200_000, lambda payments: payments.map(with_fee).derive(window())),
+    "window": Job(1_200_000, lambda payments: payments.map(with_fee).derive(window()), True),
+    "combined": Job(1_200_000, combined, True),
+    "flat_map": Job(
+        600_000, lambda payments: payments.flat_map(and_fee, stateless=True).derive(window()), True
+    ),
     "total": Job(480_000, lambda payments: payments.map(with_fee).derive(RunningTotal)),
     "wait": Job(4_800, lambda payments: payments.map(after_a_wait, stateless=True)),
 }
 
 
-def card_of(number: int) -> str:
-    return f"card-{number * 7919 % CARDS}"
+def card_of(number: int, cards: int) -> str:
+    return f"card-{number * 7919 % cards}"
 
 
-def fill(kafka: Any, topic: str, numbers: Iterable[int]) -> None:
+def fill(kafka: Any, topic: str, numbers: Iterable[int], cards: int) -> None:
     for n in numbers:
-        value = f'{{"card":"{card_of(n)}","at":{n},"cents":{n % 97}}}'
+        value = f'{{"card":"{card_of(n, cards)}","at":{n},"cents":{n % 97}}}'
         kafka.producer.produce(topic, value, partition=n % PARTITIONS)
         if not n % 50_000:
             kafka.producer.flush()
     kafka.producer.flush()
 
 
-def check(name: str, count: int, results: list[dict[str, Any]]) -> None:
+def check(name: str, count: int, cards: int, results: list[dict[str, Any]]) -> None:
     """The sum of each card, as far as the job reports it."""
     expected, got = Counter[str](), Counter[str]()
-    for n in range((count - PARTITIONS) // WINDOW * WINDOW if name == "window" else count):
-        expected[card_of(n)] += n % 97 + 30
+    for n in range((count - PARTITIONS) // WINDOW * WINDOW if JOBS[name].has_windows else count):
+        expected[card_of(n, cards)] += n % 97 + 30
     for each in results:
         got[each["card"]] = each["cents"] + (0 if name == "total" else got[each["card"]])
-    if got != expected or (name != "window" and len(results) != count):
+    if got != expected or (not JOBS[name].has_windows and len(results) != count):
         sys.exit(f"The results of {name!r} are wrong.")
 
 
@@ -111,7 +142,7 @@ def cpu_seconds(pid: int) -> float:
     return sum(e.user + e.system + e.children_user + e.children_system for e in times)
 
 
-def run(kafka: Any, name: str, places: int, events: int) -> tuple[float, list[float]]:
+def run(kafka: Any, name: str, places: int, events: int, cards: int) -> tuple[float, list[float]]:
     """The wall time, and the CPU time of each broker; that of the directory is first."""
     topic, out, key = kafka.topic(PARTITIONS), kafka.topic(4), ab.generate_key()
     names = [f"place-{n}" for n in range(places)]
@@ -134,24 +165,26 @@ def run(kafka: Any, name: str, places: int, events: int) -> tuple[float, list[fl
         with ab.connect(address, key=key) as fabric:
             if serial := fabric.apply(pipeline, at=names).serial:
                 sys.exit(f"Steps are serial: {serial}")
-            fill(kafka, topic, range(WARM_UP))
+            fill(kafka, topic, range(WARM_UP), cards)
             await_commit()
             (source := fabric.connector("in")).pause()
-            fill(kafka, topic, range(WARM_UP, WARM_UP + events))
+            fill(kafka, topic, range(WARM_UP, WARM_UP + events), cards)
             began, before = time.monotonic(), [cpu_seconds(each.pid) for each in brokers]
             source.resume()
             await_commit()
             wall, after = time.monotonic() - began, [cpu_seconds(each.pid) for each in brokers]
             fabric.apply(lambda _: None, name="pipeline", prune=True)
-    check(name, WARM_UP + events, [json.loads(each.value()) for each in kafka.messages(out, 4)])
+    check(
+        name, WARM_UP + events, cards, [json.loads(each.value()) for each in kafka.messages(out, 4)]
+    )
     return wall, [end - begin for begin, end in zip(before, after, strict=True)]
 
 
-def measure(kafka: Any, name: str, counts: list[int], scale: float) -> Figures:
+def measure(kafka: Any, name: str, counts: list[int], scale: float, cards: int) -> Figures:
     events, rows, first = int(JOBS[name].events * scale), [], (0.0, 0.0)
     for places in counts:
         print(f"{name} at {places} brokers", file=sys.stderr)
-        wall, cpu = run(kafka, name, places, events)
+        wall, cpu = run(kafka, name, places, events, cards)
         first = first if rows else (wall, sum(cpu))
         each = " ".join(f"{seconds:.1f}" for seconds in cpu[1:])
         shares = f"{max(cpu) / first[1]:.2f}", f"{sum(cpu) / first[1]:.2f}"
@@ -164,7 +197,10 @@ def measure(kafka: Any, name: str, counts: list[int], scale: float) -> Figures:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("jobs", nargs="*", default=list(JOBS), help=", ".join(JOBS))
+    parser.add_argument(
+        "jobs", nargs="*", default=["window", "total", "wait"], help=", ".join(JOBS)
+    )
+    parser.add_argument("--cards", type=int, default=1009)
     parser.add_argument("--places", type=int, nargs="+", default=[1, 2, 4, 8])
     parser.add_argument("--scale", type=float, default=1.0, help="of the numbers of events")
     options = parser.parse_args()
@@ -176,7 +212,7 @@ def main() -> None:
         try:
             kafka.start()
             for name in options.jobs:
-                measure(kafka, name, options.places, options.scale).show()
+                measure(kafka, name, options.places, options.scale, options.cards).show()
         finally:
             kafka.stop()
 

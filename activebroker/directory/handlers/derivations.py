@@ -10,7 +10,7 @@ from itertools import cycle
 
 from msgspec.structs import replace
 
-from activebroker.core.combinations import Feature, check
+from activebroker.core.combinations import Feature, check, present
 from activebroker.core.errors import (
     ActiveBrokerError,
     Cause,
@@ -213,6 +213,7 @@ class Derivations:
         sources = {e: logs.get(e) or with_events(source_named(graph, e)) for e in parents}
         for source in sources.values():
             check_right(right, source)
+            _check_siblings(body, source)
         if body.at == SUPPLIER and (homes := [e.home for e in logs.values() if isinstance(e, Log)]):
             body = replace(body, at=homes[0])
         parent = junction_for(self._context, body) if body.branches else sources[body.channel]
@@ -409,6 +410,19 @@ def junction_for(context: Context, body: Derive) -> Junction:
                     "name from one of them."
                 )
     return Junction("+".join(names), describe(ANY))
+
+
+def _check_siblings(body: Derive, parent: Channel) -> None:
+    """Raise InvalidFilter for a step that could not tell its parent's events apart."""
+    if parent.has_siblings and parent.sequenced:
+        features = {
+            Feature.LOG: body.log,
+            Feature.JOIN: body.branches,
+            Feature.KEY_GROUPS: body.partitioning,
+            Feature.WEBHOOK: body.sink and body.envelope.calls,
+        }
+        subject = f"Several events of channel {parent.name!r} may have one offset"
+        check(subject, Feature.SIBLINGS, *present(features))
 
 
 def _check_partitioning(context: Context, parent: Channel, wanted: Partitioning) -> None:

@@ -168,6 +168,7 @@ class Root(_Channel):
     """A channel with suppliers; each has an outlet in its own process."""
 
     recovers: ClassVar[bool] = False
+    has_siblings: ClassVar[bool] = False
 
     # By supplier whose process was lost: the subscribers, here and below, for which it had selected
     # events. Each comes with the offset after which the selection was for it.
@@ -486,6 +487,13 @@ class Derived(_Channel, Staged):
         """Whether its offsets are the suppliers' sequence numbers. Then they do not depend on which
         other events the filter has seen, as counts would."""
         return self.envelope.in_step and self.parent.sequenced
+
+    @property
+    def has_siblings(self) -> bool:
+        """Whether several of its events may have one offset, or may have had before an upgrade."""
+        lineage = self.envelope.lineage
+        keeps_offsets = self.envelope.in_step or lineage.began_in_step
+        return lineage.has_siblings or (keeps_offsets and self.parent.has_siblings)
 
     @property
     def leaves_step(self) -> bool:

@@ -90,6 +90,7 @@ class Flow:
             shard=_selected_for(made) if isinstance(made, Derived) else None,
             rereads=self.rereads,
             elastic=self.outlet.source and self.inlet.recovers and _belongs_at_readers(made),
+            siblings=isinstance(self.channel, Derived) and self.channel.has_siblings,
         )
 
     @property

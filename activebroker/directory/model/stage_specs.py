@@ -64,6 +64,7 @@ def stage_spec(
         proof=proof,
         has_feed=made.whole.has_feed,
         counted=made.recovery.counted if recovers else {},
+        siblings=made.has_siblings or made.parent.has_siblings,
     )
 
 

@@ -34,7 +34,7 @@ from activebroker.fabric.filter_handle import move_filter
 from activebroker.fabric.pipelines.adoption import Adoption
 from activebroker.fabric.pipelines.changes import Changes, StepChange
 from activebroker.fabric.pipelines.comparison import Comparison
-from activebroker.fabric.pipelines.division import Division, as_written, continuing
+from activebroker.fabric.pipelines.division import as_written, continuing, divide
 from activebroker.fabric.pipelines.kept_layout import in_present_layout
 from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.places import check_places, is_away
@@ -138,7 +138,7 @@ def carry_out(
     info = _match(membership, name, steps, table_steps, patience := _patience(timeout))
     before = info.last.place if info.last else None
     place = continuing(recorder.recording.place, before) or before
-    division = Division(steps, place, info, key)
+    division = divide(steps, place, info, key)
     steps = division.steps
     holds = any(at.holds for each in steps for at in each.step.since.values())
     if holds and (place is not None or any(each.step.shard for each in steps)):

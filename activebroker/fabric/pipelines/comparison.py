@@ -26,6 +26,7 @@ from activebroker.fabric.pipelines.replacement import (
     why_regrouped,
     why_unfit,
 )
+from activebroker.fabric.pipelines.sibling_obstacles import makes_siblings
 from activebroker.fabric.pipelines.tables import compare_sourced, resizing
 from activebroker.fabric.requests.input_versions import reads_more
 from activebroker.fabric.session.membership import Membership
@@ -38,6 +39,7 @@ from activebroker.filters.shipping.next_version import (
     has_code_of,
     pack_successor,
 )
+from activebroker.filters.shipping.siblings import counting
 from activebroker.filters.shipping.signed_envelope import signed
 from activebroker.io.url import FILE
 from activebroker.protocol.pipelines import ANYWHERE, Heir, PipelineInfo, Revision, Running, Step
@@ -274,6 +276,8 @@ class Comparison:
         if step.envelope.tables != old.envelope.tables:
             return "other tables or code"
         is_same = _is_same(old.envelope, step.envelope, self._key)
+        if is_same and _begins_to_count(old, step):
+            return "gives each event an offset"
         return "restarts" if is_same and self._running[step.name].dormant else "new code"
 
     def _note(
@@ -307,6 +311,8 @@ class Comparison:
         readers = [(e[1], dict(old.branches)[e[0]]) for e in step.branches]
         readers += [(new, was) for _, was, new in pairs]
         is_same = all(_is_same(was, new, self._key) for _, was, new in pairs)
+        if _begins_to_count(old, step):
+            is_same, pairs = False, [(step.name, counting(old.envelope, self._key), step.envelope)]
         if is_same and not found.dormant and not any(_reads_other(*each) for each in readers):
             return []
         if found.closed_parents:
@@ -449,6 +455,10 @@ def _tables_of(step: Step | None) -> list[str]:
 def _is_same(running: Envelope, new: Envelope, key: bytes) -> bool:
     is_here = (running.python, running.lineage.modules) == (new.python, new.lineage.modules)
     return is_here and has_code_of(running, new, key)
+
+
+def _begins_to_count(old: Step, new: Step) -> bool:
+    return makes_siblings(old) and not (new.envelope and new.envelope.in_step)
 
 
 def _reads_other(new: Envelope, running: Envelope) -> bool:

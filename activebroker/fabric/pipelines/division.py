@@ -13,7 +13,7 @@ A running step gets its first shards, or a multiple of those that it has, as *he
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace as replace_recorded
 from itertools import cycle, islice
 
@@ -26,6 +26,7 @@ from activebroker.events import EventType
 from activebroker.fabric.pipelines.predecessors import Predecessors
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.fabric.pipelines.shard_keys import Proven, exchanges_of, key_below, why_unsharded
+from activebroker.fabric.pipelines.sibling_obstacles import makes_siblings, sibling_obstacles
 from activebroker.fabric.requests.derivation import Wanted, pack_steps
 from activebroker.fabric.requests.division import (
     can_hash,
@@ -35,8 +36,10 @@ from activebroker.fabric.requests.division import (
     why_undivided,
 )
 from activebroker.fabric.requests.partitioning import KEY_GROUPS
+from activebroker.filters import FilterSpec
 from activebroker.filters.filter import Union
 from activebroker.filters.partitioned.shard import Exchange, Key, Shard
+from activebroker.filters.shipping.siblings import counting, with_siblings
 from activebroker.io.source import DivisibleSource
 from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, Heir, PipelineInfo, Step
 from activebroker.protocol.pools import PoolSpec
@@ -80,18 +83,36 @@ def union_of(step: Step, shards: list[str], output: EventType, key: bytes) -> Re
     return Recorded(union, packed, (output,) * len(shards))
 
 
+def divide(
+    recorded: Sequence[Recorded], place: Readers | None, info: PipelineInfo, key: bytes
+) -> Division:
+    """Lay a pipeline out. Only the layout below a `flat_map` shows whether it suits the readers."""
+    running, unsuited = {name: each.step for name, each in info.running.items()}, dict[str, str]()
+    while True:
+        division = Division(recorded, place, info, key, unsuited)
+        if not (found := sibling_obstacles(division.steps, running)):
+            return division
+        unsuited |= found
+
+
 class Division:
-    """The constructor does the work. The result are `steps`, parents first, and `heirs`."""
+    """The constructor does the work. The result are `steps`, parents first, and `heirs`. The
+    `unsuited` steps make no siblings, each for a reason."""
 
     def __init__(
-        self, recorded: Sequence[Recorded], place: Readers | None, info: PipelineInfo, key: bytes
+        self,
+        recorded: Sequence[Recorded],
+        place: Readers | None,
+        info: PipelineInfo,
+        key: bytes,
+        unsuited: Mapping[str, str],
     ) -> None:
         self.steps: list[Recorded] = []
         self.heirs: dict[str, Heir] = {}
         self._predecessors = Predecessors(recorded, info)
         self._dividing: set[str] = set()  # the steps whose new shards are heirs
         self._kept: dict[str, str] = {}  # why steps do not get more shards
-        self._place, self._key = place, key
+        self._place, self._key, self._unsuited = place, key, unsuited
         self._running = {name: each.step for name, each in info.running.items()}
         self._before = {e.name: e for e in as_written(info.last.steps if info.last else ())}
         common = place, info.last and info.last.place
@@ -160,19 +181,33 @@ class Division:
 
     def _lay(self, recorded: Recorded) -> list[Recorded]:
         step = recorded.step
+        if step.name in self._unsuited and step.envelope and step.envelope.in_step:
+            recorded = _with(recorded, envelope=counting(step.envelope, self._key))
         if step.pool is not None:  # its own
             return [_with(recorded, pool=_same_pool(step.pool, self._own_pool(step.name)))]
         if (places := self._places_of(recorded)) is None:
             return [recorded]
         if step.kind not in ("filter", "sink"):
             return [_with(recorded, serial=f"a {step.kind} runs at one broker")]
-        if self._suits_readers(recorded):
+        if self._suits_readers(in_step := self._with_siblings(recorded)):
             self._at_readers.add(step.name)
-            return [_with(recorded, at=READERS)]
+            return [_with(in_step, at=READERS)]
         found = self._shard_of(recorded, places)
         if isinstance(found, Shard):
             return list(self._in_shards(recorded, found, places))
-        return [self._undivided(recorded, places, found)]
+        why = found and self._unsuited.get(step.name, found)
+        return [self._undivided(recorded, places, why)]
+
+    def _with_siblings(self, recorded: Recorded) -> Recorded:
+        """A running step keeps its kind of offsets."""
+        name, packed = recorded.step.name, recorded.packed
+        is_free = name not in self._running or makes_siblings(self._running[name])
+        if packed is None or packed.envelope.several or name in self._unsuited or not is_free:
+            return recorded
+        assert recorded.step.envelope is not None
+        spec = FilterSpec.of(packed.filter)
+        envelope = with_siblings(recorded.step.envelope, spec, packed.output, self._key)
+        return _with(recorded, envelope=envelope)
 
     def _suits_readers(self, recorded: Recorded) -> bool:
         step, before = recorded.step, self._before.get(recorded.step.name)

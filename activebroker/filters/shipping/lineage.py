@@ -84,6 +84,7 @@ class Lineage(Struct, frozen=True, omit_defaults=True):
     former: str = ""  # its `former_identity`, if that differs from its identity
     modules: str = ""  # a digest of the modules that are shipped as source
     portable: str = ""  # its `portable_identity`, if its channel has a name or is kept
+    has_siblings: bool = False  # it may have given several events one offset: see `siblings.py`
 
     @property
     def carries(self) -> bool:

@@ -39,6 +39,7 @@ from activebroker.filters.shipping.lineage import (
 from activebroker.filters.shipping.packer import pack
 from activebroker.filters.shipping.payload import unpack
 from activebroker.filters.shipping.projection import as_sent
+from activebroker.filters.shipping.siblings import with_siblings
 from activebroker.filters.shipping.signed_envelope import Envelope, signed
 from predicate_extract import TRUE, Extraction, Predicate, union
 from predicate_extract.algebra import projection
@@ -165,6 +166,8 @@ def pack_successor(
     envelope = pack(spec, input, found, key=key, named=True)
     _check_alignment(running, envelope)
     output, found = spec.output_type(input), as_sent(spec, input, found, "", envelope.tables)
+    if lineage.has_siblings:
+        envelope = with_siblings(envelope, spec, output, key)
     return Successor(envelope, spec.continuing(envelope), input, output, found, (), conflict)
 
 
@@ -264,6 +267,7 @@ def _next_lineage(running: Envelope, migrate: Migrate | None) -> Lineage:
         commits=running.commits,
         partitioned=before.partitioned,
         parts=before.parts,
+        has_siblings=before.has_siblings,
     )
 
 

@@ -64,7 +64,8 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     exact: bool  # the predicate alone does all that the filter would
     only_looks: bool  # it does no more than look at an event, and forwards it as it came
     reads: tuple[str, ...] | None  # the fields it reads, if it forwards each event at once or never
-    in_step: bool = False  # of each event it makes one at most, at once and with the same header
+    # Of each event it makes one at most, or siblings, at once and with the same header.
+    in_step: bool = False
     outputs: tuple[PackedOutput, ...] | None = None  # None: it has state or effects, or may have
     stateful: bool
     shared: bool

@@ -471,6 +471,8 @@ class Outlets:
         kind = spec.right, None if item.positions is None else spec.cuts
         outlet = self._plane.outlets[spec.outlet]
         new, shipments = _shipment(outlet, item, kind), self._leaving.setdefault(spec.target, [])
+        if spec.siblings:
+            new.batch = object()
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
         if not (shipments and shipments[-1].takes(new.batch, outlet.id)):
             new.root = spec.root

@@ -124,6 +124,7 @@ class Chain:
             link.variant,
             late=link.late,
             at_readers=link.at_supplier and self.job.readers > 0,
+            siblings=link.siblings,
         )
 
     def _failure(self, link: Link) -> type[Exception] | None:
@@ -157,7 +158,7 @@ class Chain:
         """The first links, as far as they may run beside the readers of a divided source."""
 
         def suits(link: Link) -> bool:
-            is_plain = link.kind in REPEATABLE and not link.groups
+            is_plain = (link.kind in REPEATABLE or link.siblings) and not link.groups
             return is_plain and code.packed(self.codes[link.kind]).envelope.is_repeatable
 
         return tuple(takewhile(suits, self.links[: self.job.live])) if self.job.readers else ()

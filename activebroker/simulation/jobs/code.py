@@ -24,6 +24,7 @@ from activebroker.filters.shipping.each import pack_each
 from activebroker.filters.shipping.event_time import tracking_of
 from activebroker.filters.shipping.join_branches import Branches, pack_join
 from activebroker.filters.shipping.next_version import branch_steps, pack_successor
+from activebroker.filters.shipping.siblings import counting, with_siblings
 from activebroker.filters.shipping.system_envelopes import pack_keeper, pack_sequencer, pack_sink
 from activebroker.filters.tables.reference import TableSpec
 from activebroker.filters.tables.table import Table
@@ -104,6 +105,7 @@ class Code(NamedTuple):
     variant: str = ""
     late: str = "event"
     at_readers: bool = False
+    siblings: bool = False
 
     @property
     def type(self) -> EventType:
@@ -128,7 +130,10 @@ def packed(code: Code) -> Packed:
         first_half, input, *_ = _pack(FilterSpec.of(above), code.type)
     spec = FilterSpec.of(filter).partitioned() if code.partitioned else FilterSpec.of(filter)
     spec = spec.with_fields(_fields(code, 0))
-    return _pack(spec, input, code.parents)._replace(first_half=first_half)
+    first = _pack(spec, input, code.parents)._replace(first_half=first_half)
+    if code.siblings:
+        return first._replace(envelope=with_siblings(first.envelope, spec, first.output, KEY))
+    return first
 
 
 @lru_cache(CACHED)
@@ -188,6 +193,8 @@ def upgrade(
     filter = filter.halves(code.type)[input is not code.type] if code.partial else filter
     parents = [(each, input) for each in code.parents or ("",)]
     migrate, fields = filters.unchanged if migrates else None, _fields(code, version)
+    if code.siblings and running.in_step and version == 2:
+        running = counting(running, KEY)
     new = pack_successor(running, filter, migrate, parents, key=KEY, fields=fields)
     return Reconfigure("", new.envelope, "", 0.0, True, *branch_steps(branches, new.branches, KEY))
 

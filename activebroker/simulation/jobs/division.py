@@ -5,9 +5,10 @@ from __future__ import annotations
 import random
 from collections.abc import Collection
 from dataclasses import replace
+from itertools import takewhile
 
 from activebroker.simulation.features import Feature
-from activebroker.simulation.model.job import ALIGNED, REPEATABLE, Job, Kind, Link
+from activebroker.simulation.model.job import ALIGNED, JOINS, REPEATABLE, Job, Kind, Link
 from activebroker.simulation.model.scenario import Do, Scenario, Step
 
 
@@ -38,6 +39,8 @@ def with_division(scenario: Scenario, features: Collection[Feature]) -> Scenario
         if job.shards and job.links[-1].shards:
             job = replace(job, follows=rng.random() < 0.7)
         add("move shards", pick((0, 1, 1, 2)))
+    if Feature.READERS in features and rng.random() < 0.6:
+        job = replace(job, links=_with_siblings(rng, job, Feature.DEAD_LETTERS in features))
     steps.sort(key=lambda step: step.at)
     return replace(scenario, options=options, steps=tuple(steps), job=job)
 
@@ -50,6 +53,22 @@ def _in_shards(rng: random.Random, links: tuple[Link, ...]) -> tuple[Link, ...]:
         return links
     link = Link(rng.choice(spare), rng.randrange(64), shards=rng.choice((2, 2, 3)))
     return *links, replace(link, declares=link.kind in ALIGNED and rng.random() < 0.5)
+
+
+def _with_siblings(rng: random.Random, job: Job, may_fail: bool) -> tuple[Link, ...]:
+    """The chain with a `flat_map` among its filters at the readers, if the others allow that."""
+    if job.has("flat_map") or job.asks:
+        return job.links
+    near = takewhile(lambda e: e.kind in REPEATABLE and e.at_supplier, job.links)
+    depth = rng.randint(0, len(list(near)))
+    for link in job.links[depth:]:
+        if link.groups or link.kind in (*JOINS, "log"):
+            return job.links
+        if link.kind in (*ALIGNED, "keyed", "arrival", "twice"):  # it counts its output
+            break
+    fails = may_fail and not job.kills and rng.random() < 0.3
+    new = Link("flat_map", rng.randrange(64), at_supplier=True, fails=fails, siblings=True)
+    return *job.links[:depth], new, *job.links[depth:]
 
 
 def _at_readers(rng: random.Random, job: Job, may_fail: bool) -> tuple[Link, ...]:

@@ -93,6 +93,7 @@ class Link:
     variant: Literal["", "early", "sliding", "range", "deduplicate"] = ""
     late: Literal["event", "window"] = "event"
     shards: int = 0  # only of the last link, which then is never changed
+    siblings: bool = False  # a `flat_map` that keeps the offsets of its input
 
     @property
     def depends_on_places(self) -> bool:

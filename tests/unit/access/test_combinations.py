@@ -117,6 +117,17 @@ class Scene:
             for broker in BROKERS:
                 supplier.offload(broker)
 
+    def log_siblings(self):
+        fabric, folder = self.get("fabric"), self.get("tmp_path")
+
+        def shop(fabric):
+            hits = fabric.channel("hits", Hit)
+            hits.add_source(f"{folder}/", format="jsonl", shared=True, paused=True)
+            hits.flat_map(lambda hit: [hit, hit], output=Hit, stateless=True, name="twice")
+
+        fabric.apply(shop, at=BROKERS)
+        fabric.channel("twice").log(folder / "log", at="atlanta")
+
     def move_parent(self):
         parent = self.hits.derive(Counts, at="atlanta")
         parent.derive(Counts)
@@ -133,6 +144,7 @@ ATTEMPTS = {
     (F.AT_SUPPLIER, F.SHARED): lambda s: s.hits.derive(having(Counts, shared=True)),
     (F.MOVE_TO_SUPPLIER, F.SOURCE): Scene.move_to_source,
     (F.OFFLOAD_ALL, F.RELAY): Scene.offload_twice,
+    (F.LOG, F.SIBLINGS): Scene.log_siblings,
     (F.MOVE, F.FILTER_BESIDE): Scene.move_parent,
     (F.MOVE, F.ABSENT_DEVICE): lambda s: s.move_with_device(Counts, "supplier", "hub"),
     (F.AT_DEVICE, F.SHARED_OBJECTS): lambda s: s.move_with_device(

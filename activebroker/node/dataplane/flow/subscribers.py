@@ -89,7 +89,7 @@ class Subscriber:
         flow = self.flow
         if flow is None or self.closed or supplier in self.since or self.right:
             return None
-        if self.shard is not None or self.rereads:
+        if self.shard is not None or self.rereads or flow.spec.siblings:
             return None
         return flow if flow.credit > 0 and not (flow.waiting or flow.spec.cuts) else None
 

@@ -13,8 +13,9 @@ from activebroker.filters.call_options import Offer, Uptake
 from activebroker.matching import Chunk, split
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.stage.activity import StageActivity, StageTask, blocks
-from activebroker.node.dataplane.stage.inbox import StageInbox
+from activebroker.node.dataplane.stage.inbox import Item, StageInbox
 from activebroker.node.dataplane.stage.piece import WorkPiece
+from activebroker.node.dataplane.stage.siblings import has_siblings
 from activebroker.protocol.numbered import is_numbered
 
 
@@ -39,10 +40,15 @@ class CallWindow(StageActivity):
         self.offered, entries = piece, list(zip(piece.flows, piece.items, strict=True))
         self._inbox.items.extendleft(reversed(entries))
         self._divisible = tuple(
-            self._inbox.can_cut(flow, item) or (gets_all and not is_numbered(item.upto))
+            self._can_cut(flow, item) or (gets_all and not is_numbered(item.upto))
             for flow, item in entries
         )
         return Offer(self._divisible, is_awaited and self._under_way)
+
+    def _can_cut(self, flow: InFlow | None, item: Item) -> bool:
+        """Whether an item can be cut after any of its rows."""
+        can_cut = self._inbox.can_cut(flow, item)
+        return can_cut and not (isinstance(item, Chunk) and has_siblings(item.batch))
 
     def take(self, uptake: Uptake | None) -> WorkPiece:
         """Remove the finished items from the inbox: all offered ones, unless `uptake` says

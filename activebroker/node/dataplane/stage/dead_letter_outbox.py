@@ -207,14 +207,28 @@ def in_pages(posted: LettersPosted) -> Iterator[LettersPosted]:
     letters = [letter for failed in posted.failed for letter in failed.letters]
     if len(a_page(letters)) < len(letters):
         for failed in posted.failed:
-            rest = iter(failed.letters)
-            while page := a_page(rest):
+            rest = deque(failed.letters)
+            while rest:
+                page = _take_page(rest)
                 part = replace(failed, count=len(page), letters=page)
                 yield replace(posted, failed=(part,), dropped={})
         unsent = (replace(e, count=e.count - len(e.letters), letters=()) for e in posted.failed)
         posted = replace(posted, failed=tuple(failed for failed in unsent if failed.count))
     if posted.failed:
         yield posted
+
+
+def _take_page(letters: deque[Letter]) -> tuple[Letter, ...]:
+    """Letters with one header stay together, since the directory knows repeated ones by that."""
+    page = [letters.popleft() for _ in a_page(letters)]
+    last = page[-1]
+    while (
+        letters
+        and last.seq >= 0
+        and (letters[0].supplier, letters[0].seq) == (last.supplier, last.seq)
+    ):
+        page.append(letters.popleft())
+    return tuple(page)
 
 
 def letter_of(failure: Failure, row: Row | None = None) -> Letter:

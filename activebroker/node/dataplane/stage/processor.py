@@ -42,6 +42,7 @@ from activebroker.node.dataplane.stage.pace import WORK_BYTES, WORK_SECONDS, Wor
 from activebroker.node.dataplane.stage.piece import WorkPiece
 from activebroker.node.dataplane.stage.scheduler import Scheduler
 from activebroker.node.dataplane.stage.shared_replica import SharedReplica
+from activebroker.node.dataplane.stage.siblings import keep_together
 from activebroker.node.dataplane.stage.states import BUSY, StageState
 from activebroker.node.dataplane.stage.switch_marks import SwitchMarks
 from activebroker.node.dataplane.stage.table_pins import TablePins
@@ -173,7 +174,7 @@ class Processor:
         operator, spec = self.operator, self.spec
         is_plain = operator.stateless and spec.sequenced and isinstance(spec.role, FilterRole)
         is_stored = spec.spooled or (spec.durable and self.checkpointer.recovers)
-        is_plain &= not (spec.input.rereads or spec.input.shard)
+        is_plain &= not (spec.input.rereads or spec.input.shard or spec.siblings)
         return is_plain and not (
             operator.tables or is_stored or isinstance(operator, UnionOperator)
         )
@@ -537,6 +538,10 @@ class Processor:
             self._count(self.piece)
         piece, state, checkpointer = self.piece, self.scheduler.state, self.checkpointer
         self.counters.ran(result, cpu_seconds)
+        if self.spec.siblings:
+            keep_together(
+                result, self.spec, lambda e: self.outlet.counts(piece.upto.get(e, NOWHERE))
+            )
         result = self._note_failures(result)
         made = self.operator.made(result, piece, checkpointer.inputs)
         if state is StageState.ENDING and not self.operator.reorders:
