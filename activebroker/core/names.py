@@ -11,6 +11,7 @@ LONGEST_NAME = 1024
 LONGEST_NODE_NAME = 255  # of a broker or another process: ZeroMQ routes by it
 PARTIAL = "PartialAggregate"  # ends the name of a channel of partial results, before a number
 MEMBER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
+_OF_SHARD = re.compile(rf"^.*?\.{PARTIAL}/\d+of\d+/")
 _PORT = "/http"
 _OF_MEMBER = re.compile(f"~({MEMBER_NAME.pattern}):")
 
@@ -70,6 +71,16 @@ def is_feed(channel: str) -> bool:
 def is_partial(channel: str) -> bool:
     """Whether a channel of this name has the partial results of the one derived from it."""
     return PARTIAL in channel and re.search(rf"\.{PARTIAL}(-\d+)?$", channel) is not None
+
+
+def first_half(window: str) -> str:
+    """The name of the channel with a window's partial results."""
+    return f"{window}.{PARTIAL}"
+
+
+def behind_shard(stream: str) -> str:
+    """The supplier of partial results, without the name of the shard that has made them."""
+    return _OF_SHARD.sub("", stream)
 
 
 def interned(name: str) -> str:

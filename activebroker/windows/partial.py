@@ -28,6 +28,7 @@ import numpy as np
 import pyarrow as pa
 
 from activebroker.core.errors import EventRefused, InvalidFilter, error_line
+from activebroker.core.names import behind_shard
 from activebroker.core.streams import replay_suffix, supplier_in
 from activebroker.events.columns.generic import annotation_of
 from activebroker.events.paths import ComputedField
@@ -344,7 +345,16 @@ class PaneMerger:
         until = self._fields["until"].read(picked).data
         lasts = None if binding.gap is None else until
         times, numbers = picked.of(events.times), picked.of(events.numbers)
-        rows = Rows(times, numbers, keys, states, picked.indices, True, lasts, picked.suppliers())
+        suppliers = picked.suppliers()
+        if any(behind_shard(each.supplier) != each.supplier for each in events.batches):
+            # Ties are decided by the suppliers' own names, as in an undivided window.
+            names = {each: behind_shard(each) for each in set(suppliers)}
+            suppliers = objects(map(names.__getitem__, suppliers), len(suppliers))
+            states = [
+                e.with_suppliers(own, suppliers)
+                for e, own in zip(binding.reducers, states, strict=True)
+            ]
+        rows = Rows(times, numbers, keys, states, picked.indices, True, lasts, suppliers)
         own = np.minimum(until, times if events.own_times is None else picked.of(events.own_times))
         rows.own_times = own if (own < times).any() else None
         return rows
@@ -369,7 +379,7 @@ class PaneMerger:
             self._miss(supplier)
 
     def _miss(self, stream: str) -> None:
-        supplier = supplier_in(stream)
+        supplier = behind_shard(supplier_in(stream))
         start, end = (shown_time(t, self._binding.scale) for t in self._open.pop(stream))
         self._results.report(
             EventRefused(

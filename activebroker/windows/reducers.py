@@ -117,6 +117,10 @@ class Reducer:
         """Take values in time order."""
         raise NotImplementedError
 
+    def with_suppliers(self, state: State, suppliers: Array) -> State:
+        """Partial results for `merge`, if they do not come in the order of their suppliers."""
+        return state
+
     def merge(self, state: State, slots: Ints, other: State, suppliers: Array | None) -> None:
         """Take rows of other states: in time order, or else from these `suppliers`."""
         raise NotImplementedError

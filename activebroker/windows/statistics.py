@@ -424,6 +424,10 @@ class Ranking(Reducer):
         events = self.events
         return _with_values(state, lambda own: events.converted(own, schema)) if events else state
 
+    def with_suppliers(self, state: State, suppliers: Array) -> State:
+        pairs = zip(state[0].tolist(), suppliers.tolist(), strict=True)
+        return [objects([(rank, (at, name), e) for rank, at, e in best] for best, name in pairs)]
+
     def merge(self, state: State, slots: Ints, other: State, suppliers: Array | None) -> None:
         for best, more in zip(state[0][slots].tolist(), other[0].tolist(), strict=True):
             self._enter(best, more)

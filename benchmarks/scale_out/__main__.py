@@ -22,9 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import psutil
-import pyarrow as pa
 
 import activebroker as ab
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
@@ -71,27 +69,10 @@ def and_fee(each: Payment) -> Iterator[Payment]:
     yield Payment(each.card, each.at, 30)
 
 
-def summed(batch: pa.Table) -> dict[str, Any]:
-    """Put the sum of each card and window into one of its rows, and 0 into the others."""
-    cards = batch["card"].combine_chunks().dictionary_encode().indices.to_numpy()
-    windows = batch["at"].to_numpy() // WINDOW
-    groups = (windows - windows.min()) * (cards.max() + 1) + cards
-    rows = np.empty(groups.max() + 1, np.int64)
-    rows[groups] = np.arange(len(batch))
-    cents = np.bincount(rows[groups], batch["cents"].to_numpy() + 30, len(batch))
-    return {"cents": cents.astype(np.int64)}
-
-
 def window(**options: Any) -> Aggregate:
     return Aggregate(
         Tumbling(WINDOW), key="card", time="at", n=Count(), cents=Sum("cents"), **options
     )
-
-
-def combined(payments: ab.Channel[Payment]) -> ab.Channel[Any]:
-    """The window, with each batch aggregated at its reader. Its sums would not survive a crash."""
-    sums = payments.map_batches(summed, batch_size=1 << 16, deterministic=True)
-    return sums.derive(window(where=lambda each: each.cents > 0))
 
 
 @dataclass(frozen=True)
@@ -103,7 +84,9 @@ class Job:
 
 JOBS = {
     "window": Job(1_200_000, lambda payments: payments.map(with_fee).derive(window()), True),
-    "combined": Job(1_200_000, combined, True),
+    "partial": Job(
+        1_200_000, lambda payments: payments.map(with_fee).derive(window(partial=True)), True
+    ),
     "flat_map": Job(
         600_000, lambda payments: payments.flat_map(and_fee, stateless=True).derive(window()), True
     ),
@@ -163,7 +146,7 @@ def run(kafka: Any, name: str, places: int, events: int, cards: int) -> tuple[fl
         for each in brokers[1:]:
             each.hear()
         with ab.connect(address, key=key) as fabric:
-            if serial := fabric.apply(pipeline, at=names).serial:
+            if (serial := fabric.apply(pipeline, at=names).serial) and places > 1:
                 sys.exit(f"Steps are serial: {serial}")
             fill(kafka, topic, range(WARM_UP), cards)
             await_commit()

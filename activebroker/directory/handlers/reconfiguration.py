@@ -87,7 +87,8 @@ def describe_filter(
     parents = tuple(structs.replace(each.parent.info, name=each.parent_name) for each in fed)
     branches = tuple(each.envelope for each in channel.entry.branches)
     info = FilterInfo(channel.envelope, parents, branches, upgrades.is_dormant(channel))
-    divided = channel.shard.whole if channel.shard else channel.name * channel.definition.gathers
+    has_shards = context.graph.reporter(channel.name) != channel.name
+    divided = channel.shard.whole if channel.shard else channel.name * has_shards
     info = structs.replace(info, closed_parents=channel.outlived_parents, divided=divided)
     if body.outlined and (whole := channel.envelope).several:
         info = structs.replace(info, envelope=outline(whole), digests=digests_of(whole))

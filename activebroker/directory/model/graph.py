@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import cache
 
 from activebroker.core.indexed import Indexed
+from activebroker.core.names import first_half, is_partial
 from activebroker.directory.model.channels import (
     Channel,
     Derived,
@@ -26,6 +27,7 @@ from activebroker.directory.model.parts import SUPPLIER, Outlet, PlacedStage
 from activebroker.directory.model.roles import Keeper, Log, Sink
 from activebroker.directory.model.tree_shapes import Branch, attach
 from activebroker.filters import Envelope
+from activebroker.filters.partitioned.shard import Shard
 from activebroker.filters.shipping.lineage import Version
 from activebroker.matching import Interest, union
 from activebroker.protocol.specs import UNPLACED, Offsets
@@ -129,21 +131,25 @@ class Graph:
     def lead(self, channel: Channel) -> Channel:
         """The channel that keeps a step's dead letters: the last of its plan, or the first of its
         shards."""
-        if not isinstance(channel, Derived) or (shard := channel.whole.shard) is None:
+        if not isinstance(channel, Derived) or (shard := _shard_in(channel.whole)) is None:
             return channel.whole if isinstance(channel, Derived) else channel
         return self.channels.get(shard.sibling(0).name, channel.whole)
 
     def parts(self, channel: Channel) -> list[Derived]:
-        """The steps of a channel's plan, and of the plans of its fellow shards."""
+        """The steps of a channel's plan, of its fellow shards, and of its other half."""
         if not isinstance(channel, Derived):
             return []
-        own = channel.shard
+        own = _shard_in(channel)
         names = [own.sibling(number).name for number in range(own.count)] if own else []
         found = [each for each in map(self.channels.get, names) if isinstance(each, Derived)]
+        if own and is_partial(own.whole) and (union := self.channels.get(own.whole)):
+            found += [each.whole for each in self.children(union) if _shard_in(each.whole)]
         return [step for each in found or [channel] for step in each.steps]
 
     def reporter(self, name: str) -> str:
         """The name of the `lead` of the step that users know by this name."""
+        if isinstance(own := self.channels.get(name), Derived) and not own.shard and _shard_in(own):
+            return self.lead(own).name
         return next((each.name for each in self.shards(name)), name)
 
     def made(self, name: str) -> Made | None:
@@ -531,6 +537,18 @@ def origins(channel: Channel) -> set[str]:
     if not isinstance(root := channel.root, Junction):
         return {root.name}
     return set[str]().union(*map(origins, {branch.root for branch in root.branches}))
+
+
+def _shard_in(channel: Derived) -> Shard | None:
+    """The shard that a step is, or a shard of the first half whose results it merges."""
+    above = channel.steps[0].parent
+    if (
+        isinstance(above, Derived)
+        and above.definition.gathers
+        and above.name == first_half(channel.name)
+    ):
+        return next((e.parent.shard for e in above.branches if isinstance(e.parent, Derived)), None)
+    return channel.shard
 
 
 def _labels(channel: Channel) -> list[Hashable]:

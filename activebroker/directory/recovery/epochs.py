@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 
 from activebroker.core import coverage
 from activebroker.core.errors import Cause
+from activebroker.core.names import PARTIAL
 from activebroker.directory.engine import bookmarks, devices, gaps
 from activebroker.directory.engine.bookmarks import LOG_WAIT
 from activebroker.directory.engine.changes import Attempt, Calls, Change
@@ -18,7 +19,7 @@ from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.supplier_notices import upstream
 from activebroker.directory.model.channels import Channel, Derived, Root, inputs_of
 from activebroker.directory.model.names import channel_named
-from activebroker.directory.model.roles import JoinBranch, Log, PartialAggregator, Partitioner
+from activebroker.directory.model.roles import JoinBranch, Log, Partitioner
 from activebroker.directory.recovery import stale_predicates
 from activebroker.directory.recovery.hook_horizons import published
 from activebroker.matching import COUNTED
@@ -168,7 +169,7 @@ def _begin(
     gaps.report(context, channel, Cause.INPUT_LOST, name, first, None if at is None else at[1] - 1)
     calls: Calls = []
     for step in _recovered(context, channel) if at is not None else ():
-        if isinstance(step, PartialAggregator):  # its results do not have their events' numbers
+        if step.envelope.name == PARTIAL:  # its results do not have their events' numbers
             coverage.hit("partial aggregate lacks input")
             gaps.report(context, step, Cause.INPUT_LOST, name, first)
         if isinstance(step, Partitioner) or step.root is not channel.root:

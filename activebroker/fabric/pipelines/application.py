@@ -35,6 +35,7 @@ from activebroker.fabric.pipelines.adoption import Adoption
 from activebroker.fabric.pipelines.changes import Changes, StepChange
 from activebroker.fabric.pipelines.comparison import Comparison
 from activebroker.fabric.pipelines.division import as_written, continuing, divide
+from activebroker.fabric.pipelines.halves import together
 from activebroker.fabric.pipelines.kept_layout import in_present_layout
 from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.places import check_places, is_away
@@ -207,7 +208,7 @@ def _match(
     """Name the steps, and return what the fabric has of them."""
     read, tables = partial(_read, membership, name, timeout), [each.name for each in table_steps]
     info = read([*tables, *(each.step.name for each in steps if each.step.named)])
-    before = as_written(info.last.steps if info.last else ())
+    before = together(as_written(info.last.steps if info.last else ()))
     name_steps(name, steps, before, [each.name for each in before])
     known = {each.name for each in as_written(e.step for e in info.running.values())}
     new = (each.step for each in steps if each.step.name not in {*known, *info.running})

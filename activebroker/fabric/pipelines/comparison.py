@@ -15,7 +15,7 @@ from activebroker.core.errors import (
     InvalidFilter,
     NameTaken,
 )
-from activebroker.core.names import fitted
+from activebroker.core.names import fitted, is_partial
 from activebroker.events import EventType, TypeDescription, describe
 from activebroker.fabric.pipelines.changes import Action, Changes, StepChange
 from activebroker.fabric.pipelines.predecessors import layouts_of, shard_count_of, whole_name
@@ -309,7 +309,8 @@ class Comparison:
         halves = [(found.half, old.partial, step.partial)] if old.partial and step.partial else []
         pairs = [*halves, (step.name, old.envelope, step.envelope)]
         readers = [(e[1], dict(old.branches)[e[0]]) for e in step.branches]
-        readers += [(new, was) for _, was, new in pairs]
+        # A second half reads what the running first half makes, whatever type it was recorded with.
+        readers += [(new, was) for _, was, new in pairs[:1] if not is_partial(step.parents[0])]
         is_same = all(_is_same(was, new, self._key) for _, was, new in pairs)
         if _begins_to_count(old, step):
             is_same, pairs = False, [(step.name, counting(old.envelope, self._key), step.envelope)]

@@ -4,6 +4,7 @@ Each step becomes one of these:
 - a source with several readers, or a stateless step beside those readers;
 - shards, if no step below needs the whole order. They divide their parent's events by key or by
   supplier, or each *follows* one shard of the parent;
+- for a window with `partial=True`, shards by supplier and a step that merges their results;
 - key groups between a partitioner and a merger, which keep the whole order;
 - a step at one place.
 
@@ -23,6 +24,7 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.core.names import is_feed
 from activebroker.events import EventType
+from activebroker.fabric.pipelines.halves import apart, why_together
 from activebroker.fabric.pipelines.predecessors import Predecessors
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.fabric.pipelines.shard_keys import Proven, exchanges_of, key_below, why_unsharded
@@ -183,6 +185,8 @@ class Division:
         step = recorded.step
         if step.name in self._unsuited and step.envelope and step.envelope.in_step:
             recorded = _with(recorded, envelope=counting(step.envelope, self._key))
+        if step.partial is not None and (halves := self._in_halves(recorded)):
+            return halves
         if step.pool is not None:  # its own
             return [_with(recorded, pool=_same_pool(step.pool, self._own_pool(step.name)))]
         if (places := self._places_of(recorded)) is None:
@@ -346,6 +350,26 @@ class Division:
         for shard, old in zip(shards, cycle(olds)):
             by = tuple(key) if is_keyed or not key else None
             self.heirs[shard.name] = Heir(old.step.name, by)
+
+    def _in_halves(self, recorded: Recorded) -> list[Recorded]:
+        """A partial window whose first half is in shards by supplier; nothing if it cannot be. The
+        second half knows those shards by name, so their number stays."""
+        name, places = recorded.step.name, self._place
+        if places is None or why_together(recorded):
+            return []
+        first, second = apart(recorded)
+        if (shard := self._running_shard(first.step.name)) is None:
+            shard = Shard(first.step.name, 0, shard_count(places), (Exchange(),))
+            runs = name in self._running and self._running[name].partial
+            if runs or shard.count == 1 or first.step.parents[0] not in self._at_readers:
+                return []
+        elif shard.count < shard_count(places):
+            self._kept[shard.whole] = (
+                f"it keeps its {shard.count} shards, since {name!r} reads them all"
+            )
+        own = self._places_of(second)
+        merging = self._lay(second) if own is None else [_at(second, own)]
+        return [*self._in_shards(first, shard, places), *merging]
 
     # --- the whole order ----------------------------------------------------------------------
 

@@ -78,7 +78,13 @@ class _KeptLayout:
         assert first is not None and step.envelope is not None
         above = None if first.exchanges else self._divided.get(step.parents[0])
         is_fed_alike = above is not None or first.exchanges
-        if step.kind != shards[0].kind or step.partitioning or step.branches or not is_fed_alike:
+        if (
+            step.kind != shards[0].kind
+            or step.partitioning
+            or step.branches
+            or step.partial
+            or not is_fed_alike
+        ):
             raise _Unfit
         if step.kind == "sink" and not _has_url_of(step, shards[0]):
             raise _Unfit

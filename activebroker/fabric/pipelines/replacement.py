@@ -5,7 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 from activebroker.core.errors import PayloadRefused
+from activebroker.core.names import is_partial
 from activebroker.events import differences
+from activebroker.fabric.pipelines.predecessors import whole_name
 from activebroker.fabric.pipelines.tables import makes_same_rows
 from activebroker.filters import Envelope, unpack
 from activebroker.filters.runners.runner import declared_key
@@ -42,6 +44,8 @@ def why_unfit(running: Running, new: Step, key: bytes) -> str:
         return _other_parents(running, new)
     if bool(old.since) != bool(new.since):
         return "it differs in since="
+    if is_partial(whole_name(new)):  # only its successor has the type that will be in use
+        return ""
     is_window = new.envelope is not None and new.envelope.alignment is not None
     is_alike = is_window or old.type.fingerprint == new.type.fingerprint
     if old.type.name != new.type.name or (not is_alike and differences(new.type, old.type)):

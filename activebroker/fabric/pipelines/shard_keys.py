@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from activebroker.fabric.pipelines.halves import why_together
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.fabric.requests.division import can_hash
 from activebroker.filters import FilterSpec
@@ -19,10 +20,11 @@ def why_unsharded(recorded: Recorded) -> str:
     """Why a filter has no shards, by whatever key; empty if it may have."""
     step, envelope = recorded.step, recorded.step.envelope
     assert envelope is not None
+    if step.partial:
+        return why_together(recorded) or "it has partial=True, and has not begun below readers"
     reasons = {
         "it is a union": envelope.unites,
         "it reads the past, with since=": step.since,
-        "it has partial=True": step.partial,
         "its rules have no one key": envelope.several,
         "it has shared objects or intercept hooks": envelope.shares or envelope.intercepts,
         "an error has to stop all of it": envelope.on_error == "stop",

@@ -61,7 +61,7 @@ class Shard(msgspec.Struct, frozen=True):
         keys = (each.key for each in self.exchanges if batch.supplier.startswith(each.prefix))
         if key := next(keys, ()):
             return (hashes_of(batch, key) % np.uint64(self.count)).astype(np.int64)
-        return np.full(len(batch), owner_of(supplier_in(batch.supplier), self.count))
+        return np.full(len(batch), self._owner(batch.supplier))
 
     def owns(self, keys: Sequence[Any], fields: str | Sequence[str]) -> Mask:
         """Which keys of a state are its own. A key is the value of one field, or a tuple with those
@@ -77,7 +77,12 @@ class Shard(msgspec.Struct, frozen=True):
         """Whether it may have events of a stream."""
         if not self.exchanges or self.exchanges[0].key or is_placeholder(stream):
             return True
-        return owner_of(supplier_in(stream), self.count) == self.number
+        return self._owner(stream) == self.number
+
+    def _owner(self, stream: str) -> int:
+        """A source's partition goes to the shard with its reader's number, which is beside it."""
+        _, _, partition = (supplier := supplier_in(stream)).partition("/")
+        return owner_of(partition if partition.isdigit() else supplier, self.count)
 
     def has_strays(self, batch: Batch) -> bool:
         """Whether other shards may have events with the same values in the fields it `expects`."""

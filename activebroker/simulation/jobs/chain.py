@@ -12,12 +12,13 @@ from msgspec.structs import replace
 from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
 from activebroker.core.errors import Cause, FieldNotSent, NameTaken, UnknownChannel
-from activebroker.core.names import PARTIAL
+from activebroker.core.names import first_half
 from activebroker.core.timeouts import CHANNEL_RETURN_TIMEOUT
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
 from activebroker.events import JSON, EventType, TypeDescription, TypeRegistry, load
+from activebroker.filters import Envelope
 from activebroker.filters.event_time.settings import Watermark
-from activebroker.filters.partitioned.shard import Shard
+from activebroker.filters.partitioned.shard import Exchange, Shard
 from activebroker.filters.shared import News, Replicas
 from activebroker.filters.state.format import loads
 from activebroker.protocol.letters import Letter, Page, ReadLetters, ReplayLetters
@@ -218,7 +219,11 @@ class Chain:
             self._world.forwarded.setdefault(link.kind, [])
         if link.kind in ALIGNED and any(each.fails for each in self.links[:depth]):
             self._world.replayed.setdefault(link.kind, {})
-        if packed.first_half is not None:
+        if packed.first_half is not None and link.halves:
+            first = Shard(first_half(link.kind), 0, link.halves, (Exchange(),))
+            yield from self._add_shards(link, parent, first, packed.first_half)
+            parent, packed = first.whole, packed._replace(first_half=None)
+        elif packed.first_half is not None:
             self.at_supplier.add(link.kind)
         places = self._place(link, link.place, link.at_supplier)
         spread = Partitioning(places, link.groups, link.ordered) if link.groups else None
@@ -245,18 +250,22 @@ class Chain:
         return [first.sibling(number) for number in range(link.shards)]
 
     def _derive_shards(self, link: Link, depth: int) -> Script[None]:
-        """As a pipeline lays them out, with a union that has the link's name."""
         packed, parent = code.packed(self.codes[link.kind]), self.name_at(depth)
-        places, lease = self.brokers(link.place, link.shards), self._world.options.lease or None
         if link.kind in ALIGNED and any(each.fails for each in self.links[:depth]):
             self._world.replayed.setdefault(link.kind, {})
-        for shard, at in zip(self.shards, cycle(places)):
-            yield from self.add(
-                Derive(parent, shard.name, packed.envelope, at, "", lease, shard=shard)
-            )
-        names = tuple(each.name for each in self.shards)
-        union = code.union(names, packed.output)
-        body = Derive(names[0], link.kind, union.envelope, places[0], "", lease, gathers=True)
+        yield from self._add_shards(link, parent, self.shards[0], packed.envelope)
+
+    def _add_shards(
+        self, link: Link, parent: str, first: Shard, envelope: Envelope
+    ) -> Script[None]:
+        """As a pipeline lays them out, with their union."""
+        places, lease = self.brokers(link.place, first.count), self._world.options.lease or None
+        shards = [first.sibling(number) for number in range(first.count)]
+        for shard, at in zip(shards, cycle(places)):
+            yield from self.add(Derive(parent, shard.name, envelope, at, "", lease, shard=shard))
+        names = tuple(each.name for each in shards)
+        union = code.union(names, payload_of(envelope).output)
+        body = Derive(names[0], first.whole, union.envelope, places[0], "", lease, gathers=True)
         yield from self.add(replace(body, branches=union.branches))
 
     def add(self, body: Derive, owner: str = OWNER, above: Derive | None = None) -> Script[None]:
@@ -342,9 +351,10 @@ class Chain:
             self._programs.took_effect(Feature.MOVE, has_moved)
 
     def move_shards(self, step: Step) -> Script[None]:
-        if shards := self.shards:
-            to, *others = self.brokers(step.place, len(shards))
-            move = Move(shards[0].whole, to, "", self._world.options.patience, tuple(others))
+        if link := pick([each for each in self.links if each.is_divided], step.object):
+            to, *others = self.brokers(step.place, link.shards or link.halves)
+            name = link.kind if link.shards else first_half(link.kind)
+            move = Move(name, to, "", self._world.options.patience, tuple(others))
             yield from self._programs.attempt(move)
 
     def move_log(self, step: Step) -> Script[None]:
@@ -367,7 +377,7 @@ class Chain:
         upgrades = step.do == "upgrade"
         fixed = ("log",) if upgrades else ("log", "rules", "union", *FUNCTIONS)
         links = [
-            each for each in self.links[: self.depth] if not (each.kind in fixed or each.shards)
+            each for each in self.links[: self.depth] if not (each.kind in fixed or each.is_divided)
         ]
         if (link := pick(links, step.object)) and (yield from self._change(link, upgrades)):
             self._programs.took_effect(
@@ -379,7 +389,7 @@ class Chain:
     def repair(self, kind: str) -> bool:
         """Upgrade a stopped filter, unless that has failed twice. Returns whether it is tried."""
         link = next((each for each in self.links[: self.depth] if each.kind == kind), None)
-        if link and not link.shards and kind not in self._repairing and self.repairs[kind] < 2:
+        if link and not link.is_divided and kind not in self._repairing and self.repairs[kind] < 2:
             self.repairs[kind] += 1
             self._repairing.add(kind)
             self._programs.start(self._repair(link))
@@ -406,7 +416,7 @@ class Chain:
         version = self.asked[kind] = min(self.asked[kind] + 1, UNWANTED - 1)
         migrates = upgrades and self.migrates(kind)
         pack = partial(code.upgrade, migrates=migrates) if upgrades else code.reconfiguration
-        names, input = [f"{kind}.{PARTIAL}"] * link.partial + [kind], self.type
+        names, input = [first_half(kind)] * link.partial + [kind], self.type
         for name in names if upgrades else names[:1]:
             if succeeded(answer := (yield from programs.attempt(DescribeFilter(name)))):
                 info = answer.result

@@ -41,6 +41,12 @@ def with_division(scenario: Scenario, features: Collection[Feature]) -> Scenario
         add("move shards", pick((0, 1, 1, 2)))
     if Feature.READERS in features and rng.random() < 0.6:
         job = replace(job, links=_with_siblings(rng, job, Feature.DEAD_LETTERS in features))
+    if Feature.READERS in features and any(each.partial for each in job.links[: job.live]):
+        halved = (
+            replace(e, halves=pick((2, 3)), declares=False) if e.partial else e for e in job.links
+        )
+        job = replace(job, links=tuple(halved))
+        add("move shards", pick((0, 1, 2)))
     steps.sort(key=lambda step: step.at)
     return replace(scenario, options=options, steps=tuple(steps), job=job)
 

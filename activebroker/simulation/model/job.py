@@ -93,7 +93,12 @@ class Link:
     variant: Literal["", "early", "sliding", "range", "deduplicate"] = ""
     late: Literal["event", "window"] = "event"
     shards: int = 0  # only of the last link, which then is never changed
+    halves: int = 0  # the shards of a partial window's first half; it is never changed either
     siblings: bool = False  # a `flat_map` that keeps the offsets of its input
+
+    @property
+    def is_divided(self) -> bool:
+        return bool(self.shards or self.halves)
 
     @property
     def depends_on_places(self) -> bool:

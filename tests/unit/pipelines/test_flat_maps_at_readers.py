@@ -213,7 +213,5 @@ def test_batches_that_end_among_siblings_are_joined():
         return build_batch(type, [ab.Event(Word("a", 0, 0), type.name, "s", n, 0) for n in seqs])
 
     result = RunResult.of([batch(0, 1), batch(1), batch(1, 2), batch(3, 3)])
-    keep_together(
-        result, StageSpec(1, "words", "python", envelope_of(All), ""), lambda _: False
-    )
+    keep_together(result, StageSpec(1, "words", "python", envelope_of(All), ""), lambda _: False)
     assert [each.seqs.tolist() for each in result.batches] == [[0, 1, 1, 1, 2], [3, 3]]

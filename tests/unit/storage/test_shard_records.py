@@ -3,7 +3,8 @@
 from pathlib import Path
 
 from activebroker.core.decoding import decode
-from activebroker.filters.partitioned.shard import Shard, owner_of
+from activebroker.filters.partitioned.shard import Exchange, Shard, owner_of
+from activebroker.filters.shipping.lineage import Lineage
 from activebroker.protocol.sources import Readers
 
 
@@ -20,3 +21,10 @@ def test_the_stored_records_open():
 def test_partitions_and_suppliers_keep_their_owners():
     names = "0", "1", "in/0", "in/11", "orders/7", "süd"
     assert [owner_of(name, 4) for name in names] == [0, 1, 1, 0, 1, 2]
+    shards = [Shard("totals", number, 4, (Exchange(),)) for number in range(4)]
+    assert [e.number for name in names for e in shards if e.takes(name)] == [0, 1, 0, 3, 3, 2]
+
+
+def test_a_stored_flat_map_keeps_its_siblings():
+    stored = (Path(__file__).parent / "stored/siblings_1.msgpack").read_bytes()
+    assert decode(stored, type=Lineage) == Lineage(2, began_in_step=True, has_siblings=True)
