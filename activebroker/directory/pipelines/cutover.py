@@ -115,9 +115,8 @@ class Cutover:
             widened[step] = yield from self._widen(step, wide, until)
         until = self.context.now + patience
         for step, change in self._changes.items():
-            yield from splices.retain(step)
-            if not (yield from self.inheritance.retain(step, until)):
-                raise error_of(step, Failure(Cause.TIMEOUT, f"{STAYS}: a relay above it {LATE}"))
+            if step in tops or step in succeeded:
+                yield from self._retain([step], until)
             yield from self._pause(step, change, widened[step], until)
         ready = self.inheritance.set_checkpoints()
         coded = [e for e in self._restarts if e in envelopes or e in self._inserted]
@@ -132,6 +131,18 @@ class Cutover:
         for each in will_count(graph, step):
             yield from pushdown.widen(each)
         return widened
+
+    def _retain(self, steps: list[Derived], until: float) -> Change[None]:
+        """Let the parents of these steps retain events for the steps that take their places."""
+        for step in steps:
+            yield from self.splices.retain(step)
+            yield from self.inheritance.retain(step)
+        # A supplier may serve a new step itself, and only from now on. So an old step has to take
+        # the events that are still on their way through a relay.
+        relays = {relay: step for step in steps for relay in relays_of(self.context.graph, step)}
+        for relay, step in relays.items():
+            if not (yield from self.wiring.pushdown.flush(relay, until)):
+                raise error_of(step, Failure(Cause.TIMEOUT, f"{STAYS}: a relay above it {LATE}"))
 
     def _pause(
         self, step: Derived, change: Next, widened: dict[int, Offsets], until: float

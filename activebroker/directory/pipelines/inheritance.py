@@ -20,7 +20,6 @@ from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.repetition import await_repetition
-from activebroker.directory.handlers.widening import relays_of
 from activebroker.directory.model.channels import Channel, Derived, Inlet
 from activebroker.directory.model.derivation import Definition
 from activebroker.directory.model.names import channel_named
@@ -91,19 +90,14 @@ class Inheritance:
             for (_, step), interest in stale_predicates.interests([old]).items()
         }
 
-    def retain(self, old: Derived, until: float) -> Change[bool]:
-        """A step is about to pause: let its parent retain events for its heirs. Returns whether the
-        earlier events have passed its relays by the time `until`."""
+    def retain(self, old: Derived) -> Change[None]:
+        """A step is about to pause: let its parent retain events for its heirs."""
         graph = self.context.graph
         if old not in self.heirs or old.parent in self.heirs:
-            return True
+            return
         self._retained += (heirs := self.heirs[old])
         inlets = [inlet for each in heirs for inlet in graph.feeding_inlets(each)]
         yield from self.wiring.connect(old.parent, inlets)
-        for relay in relays_of(graph, old):
-            if not (yield from self.wiring.pushdown.flush(relay, until)):
-                return False
-        return True
 
     def release(self) -> Change[None]:
         """Undo `retain`."""
