@@ -21,7 +21,7 @@ from activebroker.filters.partitioned.parcels import extents_in, first_time
 from activebroker.filters.partitioned.part import KEY_GROUP
 from activebroker.filters.shipping.package_versions import differences
 from activebroker.filters.shipping.signed_envelope import signer
-from activebroker.node.effects import ReadAhead, RunStage
+from activebroker.node.effects import ReadAhead, RestoreStage, RunStage
 from activebroker.node.execution.block_store import Store, StoreWork
 from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.node.execution.executor import Answer, Executor, MakeRunner, Work
@@ -75,6 +75,7 @@ class StageThreads:
         # It stores blocks, and is a thread for filters even when the system gives no more.
         self._reserve = POOL.strand()
         self.blocks = SpillTable()
+        self._block_users = {self._reserve}  # the last of these strands to end drops the blocks
         self._store = Store(self.blocks, lock=threading.Lock())
         self.scratch = self._store.scratch
         self._place = Place(name, key, limits, Pool(self._store.size), registry, post)
@@ -95,6 +96,7 @@ class StageThreads:
             executor = Executor(spec, self._unpack, self._engines, self._store)
         carry_out = guarded(executor.carry_out, spec, self._store, self._key)
         worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post)
+        self._block_users.add(worker.strand)
         is_group = isinstance(spec.role, PartRole) and spec.role.part.role == KEY_GROUP
         worker.is_local_group = is_group and seat is None and spec.engine == "python"
         is_group |= spec.input.shard is not None and isinstance(spec.role, FilterRole)
@@ -155,7 +157,12 @@ class StageThreads:
             calls = envelope is not None and envelope.calls is not None
             worker.strand.waits = calls or worker.uses_store or worker.key_groups is not None
             worker.queued += 1
+            # The node drops the blocks of a stage that it removes, even if this work still waits.
+            if names := blocks_of(work.state) if isinstance(work, RestoreStage) else ():
+                self._store.hold(names, ())
             worker.strand.do(lambda: worker.carry_out(work))
+            if names:
+                worker.strand.do(lambda: self._store.hold((), names))
 
     def store(self, work: StoreWork) -> None:
         """Queue work on blocks."""
@@ -202,19 +209,25 @@ class StageThreads:
             writes = isinstance(worker.executor.spec.role, LogRole | SinkRole)
             if writes or worker.seat or worker.strand.waits:
                 self._closing.add(closed)
-            worker.strand.end(lambda: self._close(worker.executor, closed))
+            worker.strand.end(lambda: self._close(worker, closed))
 
-    def _close(self, executor: Executor | Supervisor, closed: threading.Event) -> None:
+    def _close(self, worker: _StageStrand, closed: threading.Event) -> None:
         try:
-            executor.close()
+            worker.executor.close()
         finally:
+            self._leave_blocks(worker.strand)
             closed.set()
             self._closing.discard(closed)
+
+    def _leave_blocks(self, strand: Strand) -> None:
+        self._block_users.discard(strand)
+        if not self._block_users:
+            self.blocks.close()
 
     def close(self) -> None:
         for stage in list(self._stages):
             self.unload(stage)
-        self._reserve.end(self.blocks.close)
+        self._reserve.end(lambda: self._leave_blocks(self._reserve))
         if self._reading is not None:
             self._reading.end(self._store.ahead.clear)
         end = time.monotonic() + WORKER_CLOSE_TIMEOUT

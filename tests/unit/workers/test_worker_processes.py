@@ -33,6 +33,7 @@ from activebroker.filters.shipping.next_version import pack_successor
 from activebroker.filters.shipping.signed_envelope import member_key, signed
 from activebroker.node.effects import (
     ChangeFilter,
+    DropBlocks,
     MigrateKeys,
     ReadAhead,
     RestoreStage,
@@ -787,3 +788,41 @@ def test_event_seconds_limit_what_blocks_and_not_what_is_awaited(bench):
     stage = bench.load(ab.Async(awaits, needs=ab.Needs(event_seconds=1)))
     assert stage.run(Tick(1, "waits"), Tick(2, "blocks"), 3) == [1, 3]
     assert stage.lost == [(1, "LimitExceeded")]
+
+
+@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.parametrize("end", ["node stops", "stage is removed"])
+@pytest.mark.parametrize("owner", ["here", "there"], ids=["thread", "worker"])
+def test_queued_work_has_its_blocks_although_the_stage_ends(owner, end, caplog):
+    bench = Bench(ab.Policy())
+    workers, goes_on = bench.workers, threading.Event()
+    try:
+        old = bench.load(Large, owner=owner)
+        old.run(*[1] * 20)
+        taken = old.do(SnapshotStage, runs=True)
+        for name, data in taken.blocks.items():
+            workers.store(StoreBlock(name, data, False))
+            assert isinstance(bench.next(), BlockStored)
+        workers.unload(old.id)
+        until(lambda: not workers._store._holders, "the old stage is closed")
+        new = bench.load(Large, owner=owner)
+        workers._stages[new.id].strand.do(goes_on.wait)  # as a slow import would
+        workers.do(RestoreStage(new.id, taken.state))
+        workers.do(RunStage(new.id, (encode(TICK, [Tick(1)], "A", 20, 0),)))
+        if end == "node stops":
+            (closing := threading.Thread(target=workers.close)).start()
+            reserve = workers._reserve
+            until(lambda: reserve not in reserve.thread.strands, "the store's strand has ended")
+            goes_on.set()
+            closing.join()
+        else:
+            workers.unload(new.id)
+            workers.store(DropBlocks(tuple(taken.blocks)))
+            workers._reserve.do(goes_on.set)
+        assert bench.next() == StateRestored(new.id)
+        assert [each.n for each in bench.next().result.batches[0].contents()] == [21]
+        until(lambda: not set(taken.blocks) & set(workers.blocks), "the blocks are dropped")
+        assert not caplog.records
+    finally:
+        goes_on.set()
+        workers.close()
