@@ -73,8 +73,10 @@ def hindrance(channel: Derived) -> str:
         return channel.needs_all
     if envelope.outputs is None and envelope.stateful:
         return "its filter may keep state or have effects"
-    if envelope.outputs is None or not envelope.in_step:
+    if not envelope.in_step:
         return "its filter may forward several events for one, or forward later"
+    if envelope.outputs is None:
+        return "conditions on its output cannot be rewritten for its input"
     if envelope.on_error == "stop" and not envelope.exact:
         return "any event may raise, which stops its filter"
     if not channel.sequenced:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 import activebroker as ab
+from activebroker.observe import report
 from activebroker.windows import Aggregate, Count, IntervalJoin, Session, Sum, Tumbling
 
 BROKERS = ["atlanta", "dallas", "erie"]
@@ -145,3 +146,16 @@ def test_a_sink_reports_a_key_that_a_step_above_has_changed(tmp_path):
         sink.close()
     files = (each for each in tmp_path.glob("order=*/*.jsonl"))
     assert sum(len(each.read_text().splitlines()) for each in files) == 400
+
+
+def test_the_reason_why_a_map_is_sent_all_events():
+    def shop(fabric):
+        placed = fabric.channel("placed", ab.Json)
+        placed.map(lambda each: each | {"fee": 1}, name="one", at="supplier")
+        placed.flat_map(lambda each: [each, each], name="two", at="erie")
+
+    with ab.Fabric(brokers=BROKERS) as fabric:
+        fabric.apply(shop, at=BROKERS)
+        why = {each.name: each.why for each in report(fabric.status(), at=0).channels}
+    assert why["one"] == "conditions on its output cannot be rewritten for its input"
+    assert why["two"] == "its filter may forward several events for one, or forward later"
