@@ -18,7 +18,7 @@ from activebroker.events import JSON, Event, EventType
 from activebroker.events.columns.containers import OptionalKey
 from activebroker.events.columns.generated import ABSENT
 from activebroker.events.columns.generic import annotation_name, kind_of
-from activebroker.events.columns.kinds import Kind
+from activebroker.events.columns.kinds import Kind, sketch
 from activebroker.events.paths import FieldPath, path_of
 from activebroker.filters.declarations import intercepts, parameters
 from activebroker.filters.event_time.iso_times import iso_seconds
@@ -66,6 +66,26 @@ def normal(key: Any) -> Any:
     if key.__class__ is tuple:
         return tuple(map(normal, key)) if any(each != each for each in key) else key
     return key if key == key else math.nan
+
+
+def key_error(error: Exception, values: Iterable[Any]) -> Exception:
+    """The error of a look-up by these values, with cause and remedy if one of them has no hash."""
+    why = _why_unhashable(tuple(values)) if isinstance(error, TypeError) else ""
+    return TypeError(f"The event's key has {why}") if why else error
+
+
+def _why_unhashable(key: Any) -> str:
+    """The part of a key that has no hash, and the remedy; empty if the key has one."""
+    if isinstance(key, tuple) and (why := next(filter(None, map(_why_unhashable, key)), "")):
+        return why
+    try:
+        hash(key)
+    except Exception:  # noqa: BLE001 - whatever the key's class raises
+        return (
+            f"a {type(key).__name__}, which is not hashable: {sketch(key)}. Name a scalar field as "
+            "the key, or convert the value to a string or a tuple in a key function."
+        )
+    return ""
 
 
 def in_utc(time: Any) -> Any:
@@ -212,10 +232,8 @@ class Keys:
         try:
             hash(key)
         except TypeError:
-            raise InvalidFilter(
-                f"The key of {self._cls.__qualname__} is a {type(key).__name__}, which is not "
-                "hashable: keys are strings, numbers, or a tuple of these."
-            ) from None
+            name, verb = self._cls.__qualname__, "has" if isinstance(key, tuple) else "is"
+            raise InvalidFilter(f"The key of {name} {verb} {_why_unhashable(key)}") from None
         return normal(key)  # type: ignore[no-any-return]
 
     def _time_of(self, event: Event) -> Any:

@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from activebroker.events.batch import int_column
 from activebroker.events.small_batch import Ints
-from activebroker.filters.key_selector import PLAIN_KEYS
+from activebroker.filters.key_selector import PLAIN_KEYS, key_error
 from activebroker.windows.fields import Array, Field, Picked, Values, json_values, objects
 from activebroker.windows.vocabulary import Vocabulary
 
@@ -40,7 +40,10 @@ class Keys(NamedTuple):
     @classmethod
     def of(cls, keys: list[Any]) -> Keys:
         """Raises TypeError for a key without a hash."""
-        codes = dict(zip(dict.fromkeys(keys), count()))
+        try:
+            codes = dict(zip(dict.fromkeys(keys), count()))
+        except TypeError as error:
+            raise key_error(error, keys) from None
         each = objects(keys, len(keys))
         if len(keys) == 1:
             return cls(_FIRST, each)

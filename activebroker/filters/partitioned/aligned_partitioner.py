@@ -32,6 +32,7 @@ from activebroker.filters.aligned.operator_runner import (
 from activebroker.filters.aligned.runner import AlignedRunner, Consumer, Lane
 from activebroker.filters.event_time.operator import key_function_of
 from activebroker.filters.event_time.timescale import Time, values_of
+from activebroker.filters.key_selector import key_error
 from activebroker.filters.keyed import KeyedFilter, ttl_of
 from activebroker.filters.partitioned.parcels import (
     Parcel,
@@ -241,7 +242,7 @@ class OperatorCutter(RoundCutter):
             try:
                 found.append(self._groups[key])
             except (InvalidFilter, TypeError) as error:
-                refusals[code] = error, repr(key)[:200]
+                refusals[code] = key_error(error, key), repr(key)[:200]
                 found.append(none)
         groups = np.array(found, np.int64)[codes]
         for row in np.flatnonzero(groups == none) if refusals else ():

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.msgpack import Ext
 
 from activebroker.filters.event_time.timescale import Time
-from activebroker.filters.key_selector import in_utc
+from activebroker.filters.key_selector import in_utc, key_error
 from activebroker.filters.state import key_bytes
 from activebroker.windows.keys import NAN, canonical, has_none
 
@@ -52,7 +52,7 @@ class KeyCodec:
                     known[key] = self._of_key(key, now)
                 keys[row] = known[key]
             except Exception as error:  # noqa: BLE001 - a key may raise anything
-                errors[row], keys[row] = error, None
+                errors[row], keys[row] = key_error(error, (values[row] for values in fields)), None
         return keys
 
     def _of_key(self, key: Any, now: Time) -> bytes:
