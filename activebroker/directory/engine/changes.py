@@ -8,8 +8,8 @@ their type only here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Generic, TypeVar, cast
 
@@ -64,6 +64,42 @@ class Until:
     """Wait until the callback that `notify` is given has been called."""
 
     notify: Callable[[Done], None]
+
+
+@dataclass(slots=True)
+class Once:
+    """Waits that changes in a `Together` share: the first change with a key runs the wait, and the
+    others get its result. If it raises, they get False."""
+
+    _results: dict[Hashable, bool] = field(default_factory=dict)
+    _waiting: dict[Hashable, list[Done]] = field(default_factory=dict)
+
+    def run(self, key: Hashable, wait: Change[bool]) -> Change[bool]:
+        if key in self._waiting:
+            yield Until(self._waiting[key].append)
+        elif key not in self._results:
+            self._waiting[key] = []
+            try:
+                result = yield from wait
+            except Exception:  # not `finally`: a discarded change must resume no other
+                self._end(key, False)
+                raise
+            self._end(key, result)
+        return self._results[key]
+
+    def _end(self, key: Hashable, result: bool) -> None:
+        self._results[key] = result
+        for done in self._waiting.pop(key):
+            done(None, None)
+
+
+def together(changes: Iterable[Change[T]]) -> Change[list[T]]:
+    """Run changes `Together`, in groups, and return their results. Raises the first error once its
+    whole group has ended."""
+    results: list[T] = []
+    for group in in_groups(changes):
+        results += cast("list[T]", (yield Together([*group])))
+    return results
 
 
 def in_groups(items: Iterable[T]) -> Iterator[list[T]]:

@@ -17,7 +17,7 @@ from activebroker.core.errors import Cause, DeadlineExceeded
 from activebroker.core.limits import MAX_ABSENT_SUPPLIERS
 from activebroker.core.timeouts import PUSHDOWN_TIMEOUT
 from activebroker.directory.engine.bursts import Bursts
-from activebroker.directory.engine.changes import Attempt, Calls, Change
+from activebroker.directory.engine.changes import Attempt, Calls, Change, Once
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.hops import await_last_events
 from activebroker.directory.model.channels import (
@@ -173,10 +173,14 @@ class Pushdown:
         backlogs: bool = False,
         resent: bool = False,
         per_hop: float = 0.0,
+        once: Once | None = None,
     ) -> Change[bool]:
         """Wait until all that suppliers have sent has passed a filter or relay, and those above it;
         with `backlogs`, all that they have published; see `AwaitBacklog` for `resent`. Returns
-        whether it has by the time `until`; but each wait may take `per_hop` seconds."""
+        whether it has by the time `until`; but each wait may take `per_hop` seconds.
+
+        A stage takes one barrier at a time, so concurrent flushes have to share a `once`.
+        """
         if made.recovery.keeps_place:
             return True
         sources = made.sources if isinstance(made, Derived) else ()
@@ -188,7 +192,8 @@ class Pushdown:
                 return False
         above: list[Made] = [each for each in sources if isinstance(each, Derived)]
         for each in above or self._relays(made):
-            if not (yield from self.flush(each, until, backlogs, resent, per_hop)):
+            flush = self.flush(each, until, backlogs, resent, per_hop, once)
+            if not (yield from (flush if once is None else once.run(each, flush))):
                 return False
         until = max(until, self._context.now + per_hop)
         if backlogs and not (yield from self.await_backlogs(made, until, resent)):

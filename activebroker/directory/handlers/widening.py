@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial, reduce
 
-from activebroker.directory.engine.changes import Change
+from activebroker.directory.engine.changes import Change, Once, together
 from activebroker.directory.engine.pushdown import Pushdown
 from activebroker.directory.model.channels import Derived, Made, Relay
 from activebroker.directory.model.derivation import Next
@@ -40,27 +40,51 @@ def widen(
 ) -> Change[dict[int, Offsets] | None]:
     """Let the filter be sent what it wants with either parameters, over all hops. Returns as
     `Pushdown.want` does, once all that was published before has been sent to the filter."""
-    parent = channel.parent
-    widened = yield from pushdown.want(channel, wide)
+    return (yield from widen_all(pushdown, [(channel, relays, wide)], until))[0]
+
+
+def widen_all(
+    pushdown: Pushdown, filters: Sequence[tuple[Derived, list[Relay], Interest]], until: float
+) -> Change[list[dict[int, Offsets] | None]]:
+    """As `widen`, for filters that do not feed each other. They wait for earlier events together,
+    and a hop that they share is flushed once."""
+    wanted = yield from together(pushdown.want(channel, wide) for channel, _, wide in filters)
+    once, waits = Once(), []
+    for (channel, relays, _), widened in zip(filters, wanted, strict=True):
+        # One by one, since they may share the hops whose predicates change.
+        parent, whole = channel.parent, Offsets()
+        if widened is not None and relays:
+            yield from pushdown.feed_relays(parent)
+            since = reduce(later, (each.since for relay in relays for each in relay.lineage))
+            widened = {id: later(at, since) for id, at in widened.items()}
+        if widened is not None and isinstance(parent, Derived) and parent.sequenced:
+            whole = yield from pushdown.widen(parent)
+        waits.append(_await_earlier(pushdown, channel, relays, widened, whole, until, once))
+    return (yield from together(waits))
+
+
+def _await_earlier(
+    pushdown: Pushdown,
+    channel: Derived,
+    relays: list[Relay],
+    widened: dict[int, Offsets] | None,
+    whole: Offsets,
+    until: float,
+    once: Once,
+) -> Change[dict[int, Offsets] | None]:
+    """Wait until the events that narrower predicates have selected are sent to the filter."""
     if widened is None:
         return None
-    if relays:
-        yield from pushdown.feed_relays(parent)
-        since = reduce(later, (each.since for relay in relays for each in relay.lineage))
-        widened = {id: later(at, since) for id, at in widened.items()}
-    above: list[Made] = [*relays, *channel.branches]
+    parent = channel.parent
+    above: list[Made] = [*relays, *(each for each in channel.sources if isinstance(each, Derived))]
     for each in above:
-        if not (yield from pushdown.flush(each, until, backlogs=True)):
+        if not (yield from once.run(each, pushdown.flush(each, until, backlogs=True, once=once))):
             return None
-    if isinstance(parent, Derived):
-        whole = (yield from pushdown.widen(parent)) if parent.sequenced else {}
-        if not (yield from pushdown.flush(parent, until, backlogs=True)):
-            return None
-        # A parent that is recovered may forward more of those events than it did, but not all.
-        if parent.recovers:
-            # The flush has not waited for a lost supplier, which may yet resend what it had sent.
-            whole = {name: at for name, at in whole.items() if name not in parent.root.absent}
-            widened = {id: later(at, whole) for id, at in widened.items()}
+    # A parent that is recovered may forward more of those events than it did, but not all.
+    if isinstance(parent, Derived) and parent.recovers:
+        # The flush has not waited for a lost supplier, which may yet resend what it had sent.
+        whole = {name: at for name, at in whole.items() if name not in parent.root.absent}
+        widened = {id: later(at, whole) for id, at in widened.items()}
     return widened if (yield from pushdown.await_backlogs(channel, until)) else None
 
 

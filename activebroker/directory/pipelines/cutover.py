@@ -8,6 +8,9 @@
 4. One write stores all new code, states and parents.
 5. The filters are recovered from those checkpoints, as if their nodes had been lost.
 
+Filters that do not feed each other, such as the shards of a step, widen, pause and restart
+together.
+
 New shards start in the same way, from the checkpoints of their predecessors: see `inheritance.py`.
 """
 
@@ -19,12 +22,12 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from activebroker.core.errors import ApplyFailed, Cause
-from activebroker.directory.engine.changes import Attempt, Calls, Change, Together
+from activebroker.directory.engine.changes import Attempt, Calls, Change, Together, together
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.upgrades import LATE, STAYS, Failure, refusal, will_count
-from activebroker.directory.handlers.widening import orders_for, relays_of, wide_interest, widen
+from activebroker.directory.handlers.widening import orders_for, relays_of, wide_interest, widen_all
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.graph import Graph
@@ -36,7 +39,7 @@ from activebroker.directory.recovery.checkpoint_store import CheckpointStore
 from activebroker.directory.recovery.stopped_filters import stopped_below
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.filters import Envelope
-from activebroker.matching import EVERYTHING, Interest
+from activebroker.matching import EVERYTHING
 from activebroker.protocol.orders import KeepStage, ReportSent
 from activebroker.protocol.specs import UNPLACED, Offsets
 
@@ -108,28 +111,36 @@ class Cutover:
                 self._restarts[step] = next(iter(step.stages.values())).node
             if step.onward != EVERYTHING:
                 step.onward, step.whole_after = EVERYTHING, None
-        until, widened = self.context.now + patience, {}
-        for step, change in self._changes.items():
-            wants_all = step in tops or step in succeeded
-            wide = UNDECIDED if wants_all else wide_interest(graph, step, change.envelope)
-            widened[step] = yield from self._widen(step, wide, until)
+        levels, replaced = _levels(graph, self._changes), {*tops, *succeeded}
+        until, widened = self.context.now + patience, dict[Derived, dict[int, Offsets]]()
+        for level in levels:
+            widened |= yield from self._widen(level, replaced, until)
         until = self.context.now + patience
-        for step, change in self._changes.items():
-            if step in tops or step in succeeded:
-                yield from self._retain([step], until)
-            yield from self._pause(step, change, widened[step], until)
+        for level in levels:
+            yield from self._retain([each for each in level if each in replaced], until)
+            yield from together(self._pause(e, self._changes[e], widened[e], until) for e in level)
         ready = self.inheritance.set_checkpoints()
         coded = [e for e in self._restarts if e in envelopes or e in self._inserted]
         coded = [each for each in coded if each not in ready]
         yield Together([self._migrate(e, patience) for e in coded if not isinstance(e, Sink)])
 
-    def _widen(self, step: Derived, wide: Interest, until: float) -> Change[dict[int, Offsets]]:
+    def _widen(
+        self, steps: list[Derived], replaced: Collection[Derived], until: float
+    ) -> Change[dict[Derived, dict[int, Offsets]]]:
         graph, pushdown = self.context.graph, self.wiring.pushdown
-        widened = yield from widen(pushdown, step, relays_of(graph, step), wide, until)
-        if widened is None:
-            raise error_of(step, Failure(Cause.TIMEOUT, f"{STAYS}: a source of its events {LATE}"))
-        for each in will_count(graph, step):
-            yield from pushdown.widen(each)
+        filters, widened = [], {}
+        for step in steps:
+            envelope = self._changes[step].envelope
+            wide = UNDECIDED if step in replaced else wide_interest(graph, step, envelope)
+            filters.append((step, relays_of(graph, step), wide))
+        answers = yield from widen_all(pushdown, filters, until)
+        for step, offsets in zip(steps, answers, strict=True):
+            if offsets is None:
+                why = f"{STAYS}: a source of its events {LATE}"
+                raise error_of(step, Failure(Cause.TIMEOUT, why))
+            widened[step] = offsets
+            for each in will_count(graph, step):
+                yield from pushdown.widen(each)
         return widened
 
     def _retain(self, steps: list[Derived], until: float) -> Change[None]:
@@ -221,7 +232,7 @@ class Cutover:
 
     def resume(self) -> Change[None]:
         """Start the new versions, from the consumers upwards."""
-        pushdown = self.wiring.pushdown
+        graph, pushdown = self.context.graph, self.wiring.pushdown
         yield from self.wiring.tidy(self._closings)
         for step in self._was_sequenced:  # one that counts has to be sent the same events again
             if not (step.sequenced or step.closed or step in self._restarts):
@@ -229,17 +240,20 @@ class Cutover:
                 yield from pushdown.want(step, step.interest)
                 if step.is_union:  # its other parents, too
                     yield from pushdown.update(step.parent)
-        for step in reversed(_downwards(self.context.graph, self._restarts)):
-            node, at, instead = self._restarts[step], step.at, step.placement.instead
-            lost = f"The filter of channel {step.name!r} was changed"
-            yield from self.teardown.recover(step, lost, prefers=node)
-            if [each.node for each in step.stages.values()] == [node] and not step.beside:
-                self.context.graph.relocate(step, at)
-                step.placement.instead = instead
-                self.context.recorder.update(step)
+        for level in reversed(_levels(graph, [e for e in self._restarts if not e.closed])):
+            yield from together(map(self._restart, level))
         yield from self._continue([each for each in self._changes if each not in self._restarts])
-        for step in reversed(_downwards(self.context.graph, {*self._changes, *self._restarts})):
-            yield from pushdown.narrow(step)
+        for level in reversed(_levels(graph, {*self._changes, *self._restarts})):
+            yield from together(map(pushdown.narrow, level))
+
+    def _restart(self, step: Derived) -> Change[None]:
+        node, at, instead = self._restarts[step], step.at, step.placement.instead
+        lost = f"The filter of channel {step.name!r} was changed"
+        yield from self.teardown.recover(step, lost, prefers=node)
+        if [each.node for each in step.stages.values()] == [node] and not step.beside:
+            self.context.graph.relocate(step, at)
+            step.placement.instead = instead
+            self.context.recorder.update(step)
 
 
 def why_no_pause(context: Context, step: Derived) -> str:
@@ -253,8 +267,16 @@ def why_no_pause(context: Context, step: Derived) -> str:
     return ""
 
 
-def _downwards(graph: Graph, steps: Collection[Derived]) -> list[Derived]:
-    return [each for each in graph.derived_downwards() if each in steps and not each.closed]
+def _levels(graph: Graph, steps: Collection[Derived]) -> list[list[Derived]]:
+    """The steps in groups, parents first. No step feeds another of its group, even indirectly."""
+    levels: dict[int, list[Derived]] = {}
+    passed: dict[Channel, int] = {}  # the most of these steps that a channel's events have passed
+    for each in graph.derived_downwards():
+        depth = max(passed.get(source, 0) for source in each.sources)
+        passed[each] = depth + (each in steps)
+        if each in steps:
+            levels.setdefault(depth, []).append(each)
+    return list(levels.values())
 
 
 def error_of(step: Derived, failure: Failure) -> ApplyFailed:

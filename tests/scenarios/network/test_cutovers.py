@@ -1,13 +1,12 @@
 """Revisions of a pipeline while events flow."""
 
-
 import pytest
-from scene_for_tests import Scene
+from scene_for_tests import FOUND_LOST, Scene
 
 from activebroker.events import describe
 from activebroker.filters.shipping.next_version import pack_successor
 from activebroker.protocol.pipelines import Revision, Step
-from activebroker.protocol.requests import ApplyPipeline
+from activebroker.protocol.requests import ApplyPipeline, Reconfigure
 from activebroker.simulation.model.filters import ITEM, KEY, All, Count, envelope_of
 
 
@@ -37,6 +36,7 @@ SPLICES = {
 }
 
 
+@pytest.mark.slow(sample=3, ci=True)
 @pytest.mark.parametrize("consumers", [(), ("dallas",)], ids=["all", "some"])
 @pytest.mark.parametrize("splice", SPLICES)
 def test_a_step_with_another_parent_gets_the_events_on_their_way_to_a_relay(splice, consumers):
@@ -56,3 +56,74 @@ def test_a_step_with_another_parent_gets_the_events_on_their_way_to_a_relay(spli
     source.publish(0, 1)
     scene.finish(sink)
     assert sink.traces == counted(source)
+
+
+class Branches(Scene):
+    """Branches of two counting steps, below a filter or a relay that they share."""
+
+    def __init__(self, count, parent):
+        super().__init__()
+        self.steps = [step("top", "x", All, "hub")] * (parent == "top")
+        for n in range(count):
+            self.steps += [step(f"a{n}", parent), step(f"b{n}", f"a{n}", at="atlanta")]
+        self.ask("west", revision(1, self.steps))
+        self.source = self.supplier("east", "A")
+        self.sinks = [self.subscribe("west", f"b{n}") for n in range(count)]
+        self.offload(self.source, "hub")
+        self.changed = [each.name for each in self.steps if each.name != "top"]
+
+    def begin_upgrade(self, patience=20.0):
+        for tick in range(20):
+            self.net.soon(tick / 5, lambda _: self.source.publish(0))
+        new = successor(Count)
+        upgrades = tuple(Reconfigure(name, new, "west", patience, True) for name in self.changed)
+        return self.begin("west", revision(2, self.steps, patience, upgrades=upgrades))
+
+    def paused(self):
+        stages = (e for host in self.net.alive() for e in host.node.plane.stages.built.values())
+        return sorted(each.spec.channel for each in stages if each.processor.changer.is_paused)
+
+    def check(self, envelope):
+        assert {self.derived(e).envelope.lineage.number for e in self.changed} == {
+            envelope.lineage.number
+        }
+        self.net.run_for(4.0)
+        self.source.publish(0)
+        self.finish(*self.sinks)
+        assert all(each.traces == counted(self.source, 2) for each in self.sinks)
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("parent", ["x", "top"])
+def test_many_branches_change_about_as_fast_as_one(parent):
+    def seconds(count):
+        scene = Branches(count, parent)
+        began, answer = scene.net.env.now, scene.begin_upgrade()
+        scene.net.run_until(lambda: answer.done)
+        took = scene.net.env.now - began
+        assert answer.error is None
+        scene.check(successor(Count))
+        return took
+
+    assert seconds(6) < 2 * seconds(1)
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("fault", ["late", "lost"])
+def test_all_branches_continue_if_one_cannot_pause(fault):
+    scene = Branches(3, "top")
+    scene.move("a1", "atlanta")
+    scene.move("a2", "atlanta")
+    answer = scene.begin_upgrade(patience=3.0)
+    scene.net.run_until(lambda: "a0" in scene.paused())
+    if fault == "late":
+        scene.net.network.cut("dallas", "hub", 4.0)
+    else:
+        scene.net.kill("dallas")
+    scene.net.run_for(1.0)
+    assert {"a1", "a2"} <= set(scene.paused()) <= {"a0", "a1", "a2"}
+    scene.net.run_until(lambda: answer.done)
+    assert answer.error.details["channel"] == "a0"
+    scene.net.run_for(FOUND_LOST)
+    assert not scene.paused()
+    scene.check(envelope_of(Count))
