@@ -11,7 +11,7 @@ from activebroker.protocol.pipelines import Step
 
 
 def makes_siblings(step: Step | None) -> bool:
-    envelope = step and step.envelope
+    envelope = None if step is None else step.envelope
     return envelope is not None and envelope.in_step and envelope.lineage.has_siblings
 
 
