@@ -445,6 +445,9 @@ class Half(Operator):
     def __late__(self) -> str:  # type: ignore[override]
         return self.whole.__late__
 
+    def __written__(self) -> Operator:
+        return self.whole
+
     def _added(self) -> Added:
         return self.whole._added()
 

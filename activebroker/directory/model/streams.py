@@ -57,7 +57,7 @@ def _excused(root: Root, made: Derived) -> Streams:
 
 def awaited_by(made: Derived) -> Iterator[str]:
     """The placeholders that lead to a filter. An aligned filter above it waits for its own."""
-    if isinstance(made, JoinBranch):
+    if isinstance(made, JoinBranch) and not _is_by_supplier(made.parent):
         yield PARENT
     for source in made.sources:
         if isinstance(source, Root):
@@ -68,6 +68,13 @@ def awaited_by(made: Derived) -> Iterator[str]:
             yield from (
                 source.prefix + each for each in awaited_by(first) if source.passes_on(each)
             )
+
+
+def _is_by_supplier(channel: Channel) -> bool:
+    """Whether it is a shard that has some of a step's suppliers, and so may never have any."""
+    if not isinstance(channel, Derived) or (shard := channel.shard) is None:
+        return False
+    return not shard.exchanges[0].key if shard.exchanges else _is_by_supplier(channel.parent)
 
 
 def suppliers_of(made: Derived) -> dict[str, int]:

@@ -42,6 +42,7 @@ from activebroker.filters import FilterSpec
 from activebroker.filters.filter import Union
 from activebroker.filters.partitioned.shard import Exchange, Key, Shard
 from activebroker.filters.shipping.siblings import counting, with_siblings
+from activebroker.filters.transforms.map import Map
 from activebroker.io.source import DivisibleSource
 from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, Heir, PipelineInfo, Step
 from activebroker.protocol.pools import PoolSpec
@@ -199,8 +200,21 @@ class Division:
         found = self._shard_of(recorded, places)
         if isinstance(found, Shard):
             return list(self._in_shards(recorded, found, places))
-        why = found and self._unsuited.get(step.name, found)
+        why = found and (self._why_away(recorded) or found)
         return [self._undivided(recorded, places, why)]
+
+    def _why_away(self, recorded: Recorded) -> str:
+        """Why a `map` or `flat_map` below the readers is not beside them, if that has a remedy."""
+        step, packed = recorded.step, recorded.packed
+        if not (packed and isinstance(packed.filter, Map) and step.parents[0] in self._at_readers):
+            return ""
+        if not packed.envelope.is_independent and packed.envelope.on_error != "stop":
+            return "it may have state; if it has none, give it stateless=True"
+        running = self._running.get(step.name)
+        counts = running and running.envelope and not running.envelope.in_step
+        is_plain = replace(packed.envelope, in_step=True).is_repeatable
+        why = "it has counted its output elsewhere; new names for it and the steps below end that"
+        return self._unsuited.get(step.name, why if counts and is_plain else "")
 
     def _with_siblings(self, recorded: Recorded) -> Recorded:
         """A running step keeps its kind of offsets."""

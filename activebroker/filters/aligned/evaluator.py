@@ -95,7 +95,7 @@ class Evaluator:
     def view(self, key: Any) -> list[Any] | None:
         """What is open of a key; None if nothing is. Raises InvalidArgument."""
         operator = operator_of(self._payload)
-        names = operator.key_fields(next(iter(inputs_of(self._payload))))
+        names = operator.__written__().key_fields(next(iter(inputs_of(self._payload))))
         if key is NO_KEY and not names:
             key = ()
         elif key is NO_KEY or (len(names) != 1 and len(names) != _length(key)):

@@ -167,6 +167,10 @@ class Operator(FIFOFilter[Any]):
         reasons = fields = ()
         return Extraction(self.operator_name, TRUE, False, True, reasons, fields, None, None, 0)
 
+    def __written__(self) -> Operator:
+        """The operator that the user has written, of which this may be a half."""
+        return self
+
     def halves(self, events: EventType) -> tuple[Operator, Operator] | None:
         """Two operators to derive in its place: one at the suppliers, and one below that."""
         return None

@@ -7,7 +7,18 @@ import pytest
 
 import activebroker as ab
 from activebroker.core.errors import ApplyFailed, InvalidFilter
-from activebroker.windows import Aggregate, Count, First, Last, Max, Session, Sum, Top, Tumbling
+from activebroker.windows import (
+    Aggregate,
+    Count,
+    First,
+    Hopping,
+    Last,
+    Max,
+    Session,
+    Sum,
+    Top,
+    Tumbling,
+)
 
 BROKERS = ["atlanta", "dallas", "erie"]
 
@@ -73,6 +84,22 @@ def test_shards_of_the_first_half_give_the_results_of_the_plain_window(apply, fa
         expected, letters = outcome(other)
     assert (list(map(vars, results)), late) == (list(map(vars, expected)), letters)
     assert (sum(each.n for each in results), late) == (120, 1)
+
+
+def test_shards_without_a_supplier_do_not_hold_the_watermark(apply, fabric):
+    apply(fabric, window(), at=BROKERS, groups=5)
+    with fabric.channel("totals").subscribe(timeout=10) as results:
+        fabric.connector("files").resume()
+        assert next(iter(results)).content.n == 30
+
+
+def test_the_state_of_a_json_key_has_its_merged_panes(fabric):
+    sales, options = fabric.channel("sales", ab.Json), {"key": "shop", "time": "at", "n": Count()}
+    totals = sales.derive(Aggregate(Hopping(20, 10), partial=True, **options))
+    with totals.subscribe(timeout=10) as results, sales.supplier() as supplier:
+        supplier.publish_batch([{"shop": "a", "at": at} for at in (1, 2, 11)])
+        next(iter(results))
+        assert [(each.start, each.n) for each in totals.state("a")] == [(0, 2)]
 
 
 def test_both_halves_change_and_move_with_their_pipeline(apply, fabric):
