@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from activebroker.core.errors import Cause
+from activebroker.core.streams import suffix_of
 from activebroker.core.timeouts import SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.engine import device_filters, gaps
 from activebroker.directory.engine.changes import Attempt, Change
@@ -129,6 +130,8 @@ def lags_of(context: Context, steps: dict[Derived, str]) -> Change[list[Lag]]:
                 is_counted = not by_seq or at[1] >= COUNTED
                 # A subscriber may begin after events that the filter was never sent.
                 is_owed = is_counted or at > began.get(name, NOWHERE)
+                # Without a checkpoint, a step knows nothing of the replays at its earlier stages.
+                is_owed &= not (step.suits_readers and suffix_of(name))
                 if name and is_owed and (steps[step] in name or isinstance(step, Partitioner)):
                     found.append(Lag(step, name, at, is_counted))
     return found

@@ -156,7 +156,7 @@ class Comparison:
         self._regrouped.add(whole_name(step))
         try:
             if (heir := self._heirs.get(step.name)) is None:
-                raise _Unfit(why_regrouped(shard_count_of(old), shard_count_of(step)))
+                raise _Unfit(why_regrouped(shard_count_of(old), shard_count_of(step), step.serial))
             assert step.shard is not None
             found = self._running[heir.predecessor]
             old = replace(found.step, name=step.name, at=step.at, pool=step.pool)

@@ -387,6 +387,10 @@ class Division:
 
     # --- the whole order ----------------------------------------------------------------------
 
+    def _feeds_running(self, name: str) -> bool:
+        below = (each.step.name for each in self._children[name])
+        return any(self._predecessors.count(e) or self._feeds_running(e) for e in below)
+
     def _undivided(self, recorded: Recorded, places: Readers, why: str) -> Recorded:
         """Key groups pay only for a filter that runs Python for each event."""
         step, packed, wanted = recorded.step, recorded.packed, recorded.wanted
@@ -396,7 +400,9 @@ class Division:
         if packed is None or wanted is None or recorded.pack is None or step.partial:
             return _serial(recorded, places, why)
         is_cheap = packed.envelope.exact or packed.envelope.on_columns or packed.envelope.several
-        if had is None and (count == 1 or is_cheap or (running and not running.gathers)):
+        # Key groups can neither take over a state, nor be inserted above running steps.
+        is_bound = not running.gathers if running else self._feeds_running(step.name)
+        if had is None and (count == 1 or is_cheap or is_bound):
             return _serial(recorded, places, why)
         groups = had.groups if had else KEY_GROUPS + -KEY_GROUPS % count
         wanted = wanted._replace(partitioning=Partitioning(places.brokers[:groups], groups))
@@ -410,7 +416,7 @@ class Division:
             envelope=packed.envelope,
             branches=packed.branches,
             partitioning=wanted.partitioning,
-            serial=f"its key groups have one partitioner and one merger, since {why}" * bool(why),
+            serial=f"it runs between one partitioner and one merger, since {why}" * bool(why),
         )
 
 

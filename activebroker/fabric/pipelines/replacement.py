@@ -53,10 +53,12 @@ def why_unfit(running: Running, new: Step, key: bytes) -> str:
     return ""
 
 
-def why_regrouped(before: int, after: int) -> str:
+def why_regrouped(before: int, after: int, serial: str) -> str:
     """Why a step with another number of shards has none of its state."""
     if before == 1:
         return "it is divided into shards"
+    if after == 1 and serial:
+        return f"its {before} shards cannot be merged{_TO_KEEP}avoid what makes it serial: {serial}"
     remedy = f"{_TO_KEEP}apply its code with groups={before}, or a multiple of that"
     if after == 1:
         return f"it is no longer divided, and its {before} shards cannot be merged{remedy}"

@@ -7,12 +7,12 @@ from test_absent_devices import Device
 from test_letters_in_crashes import mend
 
 from activebroker.core.errors import InvalidFilter
-from activebroker.protocol.letters import ReadLetters
+from activebroker.protocol.letters import ReadLetters, ReplayLetters
 from activebroker.protocol.requests import Reconfigure, Subscribe
 from activebroker.protocol.sources import ChangeSource
 from activebroker.protocol.specs import Had
 from activebroker.simulation.actors.dead_letters import Choosy
-from activebroker.simulation.model.filters import All, envelope_of
+from activebroker.simulation.model.filters import All, Count, envelope_of
 from activebroker.simulation.model.job import Job, Link
 from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 from activebroker.simulation.run import run
@@ -153,3 +153,24 @@ def test_a_step_whose_readers_keep_dying_runs_with_checkpoints_for_a_while():
     assert sorted(scene.places(step)) == ["erie", "fargo"]
     assert records_in(sink.intake.batches) == scene.due((2, 3))
     assert not sink.intake.gaps
+
+
+@pytest.mark.slow(ci=True)
+def test_a_change_does_not_miss_the_letters_that_a_lost_reader_has_replayed():
+    scene = Divided()
+    scene.add_source("atlanta", "dallas")
+    scene.net.run_for(1.0)
+    step = scene.derive(Choosy, "supplier")
+    sink = scene.subscribe("west", scene.derive(Count, "atlanta", step))
+    scene.append(4)
+    scene.net.run_for(2.0)
+    mend(scene, step, Choosy)
+    scene.net.run_for(5.0)
+    assert scene.ask("west", ReplayLetters(step, 20.0)).succeeded
+    scene.net.run_for(5.0)
+    scene.net.crash("atlanta")
+    scene.net.run_for(FOUND_LOST)
+    scene.derived(step).recovery.fenced = 1  # as after any apply
+    scene.ask("west", Reconfigure(step, envelope_of(Choosy, (7,)), "west", 20.0))
+    assert not scene.derived(step).gaps
+    assert records_in(sink.intake.batches) == scene.due()

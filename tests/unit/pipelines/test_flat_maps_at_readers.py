@@ -11,7 +11,7 @@ import pytest
 from brokers_for_tests import until
 
 import activebroker as ab
-from activebroker.core.errors import FilterStopped
+from activebroker.core.errors import ApplyFailed, FilterStopped
 from activebroker.events import EventType, build_batch
 from activebroker.filters import RunResult
 from activebroker.node.dataplane.stage.siblings import keep_together
@@ -215,3 +215,23 @@ def test_batches_that_end_among_siblings_are_joined():
     result = RunResult.of([batch(0, 1), batch(1), batch(1, 2), batch(3, 3)])
     keep_together(result, StageSpec(1, "words", "python", envelope_of(All), ""), lambda _: False)
     assert [each.seqs.tolist() for each in result.batches] == [[0, 1, 1, 1, 2], [3, 3]]
+
+
+def test_shards_keep_their_state_below_an_inserted_flat_map(fabric, tmp_path):
+    text = Text(tmp_path)
+
+    def shop(fabric, inserts=False, ranks=False):
+        words = text.declare(fabric)
+        if inserts:
+            words = words.flat_map(lambda e: [e] * 2, output=Word, stateless=True, name="twice")
+        counted = words.derive(counts(), name="counts")
+        if ranks:
+            counted.derive(Aggregate(Tumbling(50), time="start", n=Count()), name="top")
+
+    fabric.apply(shop, at=BROKERS)
+    with pytest.raises(ApplyFailed, match="makes it serial: 'top' needs the whole order"):
+        fabric.apply(lambda fabric: shop(fabric, ranks=True), name="shop")
+    changes = fabric.apply(lambda fabric: shop(fabric, inserts=True), name="shop")
+    assert changes.serial == {"twice": "it was inserted above 'counts'"}
+    (got,) = results(fabric, fabric.channel("counts").subscribe())
+    assert sum(each.n for each in got) == 2 * len(text.words)

@@ -99,7 +99,7 @@ def test_the_state_of_a_json_key_has_its_merged_panes(fabric):
     with totals.subscribe(timeout=10) as results, sales.supplier() as supplier:
         supplier.publish_batch([{"shop": "a", "at": at} for at in (1, 2, 11)])
         next(iter(results))
-        assert [(each.start, each.n) for each in totals.state("a")] == [(0, 2)]
+        assert [(each["start"], each["n"]) for each in totals.state("a")] == [(0, 2)]
 
 
 def test_both_halves_change_and_move_with_their_pipeline(apply, fabric):
