@@ -218,6 +218,7 @@ class WorkDone(Struct, frozen=True):
     cpu_seconds: float = 0.0  # used by the filter since the last answer, also for snapshots
     seconds: float = 0.0  # of wall time that this work took, without its wait for a thread
     sharers: int = 1  # the key groups of an actor that take turns, with this one
+    more: bool = False  # its thread has further runs of key groups to answer: see `GroupRuns`
 
 
 class StateViewed(Struct, frozen=True):

@@ -71,6 +71,7 @@ from activebroker.node.inputs import (
     SupplierDrained,
     SyncAsked,
     TimerFired,
+    WorkDone,
 )
 from activebroker.node.links.calls import Calls
 from activebroker.node.links.detector import FailureDetector
@@ -91,6 +92,7 @@ from activebroker.protocol.flows import (
     FlowEnded,
     FlowOpened,
     Mark,
+    ParcelBundle,
     Skipped,
     StreamAcknowledged,
     StreamEnded,
@@ -226,6 +228,8 @@ class Node(Components):
                 self.inlets.streams.fell_behind(inlet)
             case BatchConsumed(inlet, flow, nbytes):
                 self.inlets.consumed(inlet, flow, nbytes)
+            case WorkDone(stage) if stage in self.stages.groups.stages:
+                self.stages.groups.answered(input)
             case _ if isinstance(input, DriverAnswer):
                 self.orders.driver_answered(input)
             case RecordsRead(outlet, batch, seq):
@@ -334,6 +338,9 @@ class Node(Components):
         match body:
             case Events() | StreamEnded() | FlowEnded() | FlowOpened() | Mark() | Skipped():
                 self.inlets.receive(source, body, buffers)
+            case ParcelBundle():
+                for message in body.messages(buffers):
+                    self._receive(source, *message)
             case StreamAcknowledged():
                 self.outlets.streams.answered(source, body)
             case AcknowledgementWanted(flow, inlet):
@@ -414,6 +421,9 @@ class Node(Components):
                     self._receive(self.name, item, ())
             elif plane.facts:
                 self._learn(plane.facts.popleft())
+            elif self.stages.groups.due:
+                for done in self.stages.groups.take_due():
+                    self.orders.driver_answered(done)
             elif plane.touched:
                 self.stages.go_on()
             elif self._local:

@@ -181,6 +181,7 @@ _KINDS: dict[Rule, tuple[type, ...]] = {
     ),
     Rule.NEVER: (
         messages.CutsMade,  # a member's process runs no partitioner
+        flows.ParcelBundle,  # nor a key group
         stops.ReplayEnded,  # nor a log
         states.ReadCheckpoint,
         migrations.MigrateAhead,

@@ -6,7 +6,8 @@ be sent no more, or once more.
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Iterator, Sequence
+from typing import Annotated, Any
 
 import msgspec
 
@@ -182,6 +183,22 @@ class CreditReturned(Message, frozen=True):
     nbytes: int
     batch_bytes: Count = 0  # 0: as before
     work: Work | None = None  # it sizes a partitioner's rounds, instead of `batch_bytes`
+
+
+class ParcelBundle(Message, frozen=True):
+    """Messages to or from the key groups of a node, which the receiver takes in one step. Each
+    batch has so many bytes of the one buffer that follows."""
+
+    batches: Annotated[list[tuple[Events, Count]], msgspec.Meta(max_length=MAX_FLOWS_PER_MESSAGE)]
+    credits: Annotated[list[CreditReturned], msgspec.Meta(max_length=MAX_FLOWS_PER_MESSAGE)]
+
+    def messages(self, buffers: Sequence[Any]) -> Iterator[tuple[Events | CreditReturned, Any]]:
+        """Each message with its buffers. A wrong size makes a batch that its inlet refuses."""
+        data, start = memoryview(buffers[0] if buffers else b""), 0
+        for head, nbytes in self.batches:
+            yield head, [bytes(data[start : start + nbytes])]  # a slow group keeps only its own
+            start += nbytes
+        yield from ((credit, ()) for credit in self.credits)
 
 
 class Acknowledged(Message, frozen=True, gc=False):

@@ -29,6 +29,7 @@ from activebroker.protocol.flows import (
     FlowRewound,
     FlowShared,
     Mark,
+    ParcelBundle,
     Placement,
     Skipped,
     StreamAcknowledged,
@@ -326,6 +327,7 @@ Body = (
     | StreamAcknowledged
     | Acknowledged
     | Bundle
+    | ParcelBundle
     | AcknowledgementWanted
     | CheckpointTaken
     | CheckpointStored
@@ -386,6 +388,8 @@ def compression_context(body: Body) -> str:
         return str(
             (body.supplier, body.upto[0], body.stream.outlet if body.stream else body.to[:1])
         )
+    if isinstance(body, ParcelBundle) and body.batches:  # all are of one filter and supplier
+        return compression_context(body.batches[0][0])
     if isinstance(body, Multicast) and body.copies:  # its rows are those of its first copy
         return f"{body.origin[0]!r} {compression_context(body.copies[0].head)}"
     return body.context if isinstance(body, Fragment) else ""

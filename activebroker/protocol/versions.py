@@ -23,6 +23,7 @@ FIRST_PROTOCOL = 29  # earlier ones agree on no version, and store none
 SHARDS = 30  # from which sources and steps may be divided
 STATE_STORE = 30  # from which states may have runs, output may be a block, and blocks may be files
 COLUMN_HASH = 30  # from which a partitioner may hash keys on columns
+ROUND_BUNDLES = 30  # from which the parcels and the credit of key groups may share a message
 
 
 class Added(NamedTuple):
@@ -95,6 +96,7 @@ ADDITIONS: dict[str, Added] = {
     "CreditReturned.work": Added(30, ignorable=True),
     "Work": Added(30, ignorable=True),
     "Part.column_hash": Added(COLUMN_HASH),
+    "ParcelBundle": Added(ROUND_BUNDLES),
     "FetchBlobs": Added(30),
     "BlobsSent": Added(30),
     "Shard": Added(30, ignorable=True),

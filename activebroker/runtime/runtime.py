@@ -36,6 +36,7 @@ from activebroker.node.inputs import (
     PeerHeard,
     PeerHungUp,
     TimerFired,
+    WorkDone,
 )
 from activebroker.node.node import Node
 from activebroker.node.registrar.node import ReplicatedNode
@@ -245,7 +246,8 @@ class Runtime:
         """Give the node an input. Any thread may call this."""
         if self._ended is None:
             self._inbox.append(input)
-            self._wake()
+            if not (type(input) is WorkDone and input.more):  # the next answer or tick takes it
+                self._wake()
 
     def request(self, body: CallBody, patience: float) -> Any:
         """Ask the directory for something and wait for the answer.
@@ -425,6 +427,7 @@ class Runtime:
             with self._at_work:
                 self._torn = True
                 self._turn(arrivals)
+                self.stages.start_runs()
                 self._torn = False
 
     def _turn(self, arrivals: list[Arrival]) -> None:

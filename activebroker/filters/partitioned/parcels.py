@@ -40,7 +40,6 @@ PARCEL_EVENTS = 512  # on average at most: a key group takes a parcel whole
 Round = tuple[int, int, int]  # a stream, an offset in it, and a number; they rise in a stream
 Tie = tuple[int | float, ...]
 _MARK = "\x1e"
-_ABSENT = msgspec.Raw()
 
 
 @dataclass(frozen=True)
@@ -113,17 +112,11 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Extent(msgspec.Struct, frozen=True, gc=False):
-    """The fields of a parcel that tell how much work it is."""
+    """The fields of a parcel that tell how much work it is, and how old."""
 
     places: bytes = b""
     count: int = 0
-    pieces: msgspec.Raw = _ABSENT
-    newest: msgspec.Raw = _ABSENT
-
-    @property
-    def is_blank(self) -> bool:
-        """Whether it has no events, and no time that could make a timer due."""
-        return not (self.pieces or self.newest)
+    last: tuple[int, int] = (0, 0)
 
     @property
     def events(self) -> int:
@@ -212,8 +205,7 @@ def events_in(batch: Batch, types: TypeRegistry) -> list[Batch]:
 def first_time(items: Iterable[Batch | str]) -> float | None:
     """When the first round in a key group's input was published, in seconds since 1970."""
     batches = (each for each in items if not isinstance(each, str))
-    rounds = (each for each in batches if each.type.fingerprint == PARCEL.fingerprint)
-    return next((e.last[1] / 1e9 or None for each in rounds for _, e in parcels_in(each)), None)
+    return next((e.last[1] / 1e9 or None for each in batches for e in extents_in(each)), None)
 
 
 def suppliers_in(batch: Batch) -> Iterator[str]:

@@ -17,11 +17,13 @@ from activebroker.core.names import is_relay
 from activebroker.core.streams import suffix_of
 from activebroker.core.timeouts import PROGRESS_INTERVAL
 from activebroker.filters.event_time.progress import events_in
+from activebroker.filters.partitioned.part import MERGER
 from activebroker.matching import COUNTED, Chunk, Interest
 from activebroker.matching.rights import redacted
 from activebroker.node.dataplane.acknowledgements import Syncs
 from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.parcel_bundles import Bundler, Origin, takes_bundles
 from activebroker.node.dataplane.flow.set_indexes import SetIndexes
 from activebroker.node.dataplane.flow.shared_batch import Shipment, with_counts
 from activebroker.node.dataplane.flow.spool_outlet import SpoolOutlet
@@ -56,6 +58,7 @@ from activebroker.protocol.flows import (
 from activebroker.protocol.numbered import is_batch, is_numbered
 from activebroker.protocol.roles import (
     LogRole,
+    PartRole,
     RelayRole,
 )
 from activebroker.protocol.specs import NOWHERE, UNPLACED, FlowSpec, Offset, Offsets, later
@@ -436,22 +439,51 @@ class Outlets:
     def send_events(self) -> None:
         """Send the batches that wait, each once for all flows to a node. Called before anything
         else is sent, so that order is preserved."""
-        while self._leaving:
+        while self._leaving or self._plane.credits:
             leaving, self._leaving = self._leaving, {}
+            credits, self._plane.credits = self._plane.credits, {}
             self.streams.projector.recent.clear()
             carrier = self._carrier if self._carrier and self._carrier.paths.in_use else None
             for target, shipments in leaving.items():
-                for shipment in shipments:
-                    for head, chunk in shipment.messages():
-                        self._context.announce(target, chunk.batch.type)
-                        is_whole = chunk.batch.type.projection is None
-                        buffers = chunk.buffers if is_whole else shipment.cut_buffers(chunk)
-                        if not (
-                            carrier and carrier.send(shipment.root, target, head, chunk, buffers)
-                        ):
-                            self._context.send(target, head, buffers)
+                self._send_to(target, shipments, credits.pop(target, None), carrier)
+            for target, own in credits.items():
+                Bundler(self._context, target, own).send()
             if carrier is not None:
                 carrier.flush()
+
+    def _send_to(
+        self,
+        target: str,
+        shipments: list[Shipment],
+        credits: list[CreditReturned] | None,
+        carrier: Carrier | None,
+    ) -> None:
+        context = self._context
+        bundler = Bundler(context, target, credits) if credits else None
+        for shipment in shipments:
+            for head, chunk in shipment.messages():
+                context.announce(target, chunk.batch.type)
+                is_whole = chunk.batch.type.projection is None
+                buffers = chunk.buffers if is_whole else shipment.cut_buffers(chunk)
+                if shipment.origin is not None and not (carrier and shipment.root):
+                    bundler = bundler or Bundler(context, target, [])
+                    bundler.add(shipment.origin, head, buffers)
+                    continue
+                if bundler is not None:
+                    bundler.send()
+                if not (carrier and carrier.send(shipment.root, target, head, chunk, buffers)):
+                    context.send(target, head, buffers)
+        if bundler is not None:
+            bundler.send()
+
+    def _origin(self, spec: FlowSpec, stream: str) -> Origin | None:
+        """The filter and the supplier, if a flow has parcels that may share a message."""
+        stage = self._plane.stages.built.get(spec.outlet)
+        if stage is None or not isinstance(role := stage.spec.role, PartRole):
+            return None
+        if role.part.role == MERGER or not takes_bundles(self._context, spec.target):
+            return None
+        return role.part.whole, stream.removeprefix(stage.prefix)
 
     def _carry(self, flow: OutFlow, item: Item) -> None:
         spec = flow.spec
@@ -473,7 +505,7 @@ class Outlets:
         new, shipments = _shipment(outlet, item, kind), self._leaving.setdefault(spec.target, [])
         # Share only the last batch: to join an earlier one could overtake what this flow has sent.
         if not (shipments and shipments[-1].takes(new.batch, outlet.id)):
-            new.root = spec.root
+            new.root, new.origin = spec.root, self._origin(spec, item.batch.supplier)
             shipments.append(new)
         shipments[-1].original |= new.original
         shipments[-1].parts.append((item, (spec.id, spec.inlet)))

@@ -7,17 +7,19 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from activebroker.core.limits import MAX_FLOWS_PER_MESSAGE
 from activebroker.matching import Chunk
 from activebroker.node.context import Context
 from activebroker.node.dataplane.block_cache import Blocks
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.flow.parcel_bundles import takes_bundles
 from activebroker.node.dataplane.flow.subscribers import Item
 from activebroker.node.dataplane.port import Fact
 from activebroker.node.dataplane.stage.folds import StageTable
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.dataplane.table_replicas import TableReplicas
-from activebroker.protocol.flows import Events
+from activebroker.protocol.flows import CreditReturned, Events
 from activebroker.protocol.messages import Body
 from activebroker.protocol.totals import Accounts
 from derivation.protocol import Error
@@ -62,6 +64,7 @@ class Plane:
         self.under_way: deque[Body | Arrival | SharedArrival] = deque()  # within this node
         self.facts: deque[Fact] = deque()  # for other parts of this node
         self.touched: dict[int, None] = {}  # outlets and stages that may be able to continue
+        self.credits: dict[str, list[CreditReturned]] = {}  # by peer: see `tell_with_parcels`
         self.deferred: Callable[[], None] | None = None  # see `catch_up`
 
     def catch_up(self) -> None:
@@ -77,6 +80,14 @@ class Plane:
         self.touched[id] = None
         if id in self.stages.folds:
             self.stages.get(id)  # no rows pass before the stage has had a look
+
+    def tell_with_parcels(self, node: str, credit: CreditReturned) -> None:
+        """Return credit for parcels, in one message with all else that this step has of them."""
+        has_room = len(self.credits.get(node, ())) < MAX_FLOWS_PER_MESSAGE
+        if node != self.context.here and has_room and takes_bundles(self.context, node):
+            self.credits.setdefault(node, []).append(credit)
+        else:
+            self.tell(node, credit)
 
     def tell(self, node: str, body: Body) -> None:
         """Send a message about a flow to the node at its other end, which may be this one."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from activebroker.node.context import Context
+from activebroker.protocol.flows import CreditReturned
 from activebroker.protocol.messages import Body
 from derivation.protocol import Error
 
@@ -61,3 +62,4 @@ class Port(Protocol):
 
     def touch(self, id: int) -> None: ...
     def tell(self, node: str, body: Body) -> None: ...
+    def tell_with_parcels(self, node: str, credit: CreditReturned) -> None: ...

@@ -17,6 +17,7 @@ from activebroker.core.timeouts import CLOSE_TIMEOUT
 from activebroker.matching import COUNTED, Chunk
 from activebroker.node.dataplane.flow.inlet import Inlet
 from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.node.dataplane.group_runs import GroupRuns
 from activebroker.node.dataplane.inlets import Inlets
 from activebroker.node.dataplane.migrations import Migrations
 from activebroker.node.dataplane.outlets import Outlets, end_of
@@ -60,6 +61,7 @@ class Stages:
         self.readers = TableReaders(plane)
         self.migrations = Migrations(plane)
         self.runs = SharedRuns(plane)
+        self.groups = GroupRuns(plane)
         self._ends: dict[int, list[Callable[[str], None]]] = {}  # by stage: who waits for its end
         self.cpu_seconds = 0.0  # used by filters, also by those that are gone
         self.filtered: Mapping[str, Offsets] = {}  # how far filters had come at the node before
@@ -172,6 +174,7 @@ class Stages:
         self.readers.forget(stage)
         self.migrations.forget(id)
         self.runs.remove(id)
+        self.groups.remove(id)
         # A filter that was stopped continues elsewhere if this node is lost before the directory
         # knows.
         self._inlets.drop(self._plane.inlets.pop(id), goes_on or stage.outlet.error is not None)
@@ -225,11 +228,14 @@ class Stages:
 
     @property
     def active(self) -> bool:
-        """Whether time brings a checkpoint of any stage nearer, or credit, or news for hooks."""
+        """Whether time brings a checkpoint nearer, or credit, answers or news for hooks."""
+        if self.groups.stages:
+            return True
         return not all(stage.sleeps for stage in self._plane.awake.values())
 
     def tick(self, links: Mapping[str, Link]) -> None:
         """Called several times a second."""
+        self.groups.tick()
         for id, stage in sorted(self._plane.awake.items()):
             stage.tick(links, self.cpu_seconds)
             self._plane.touch(id)
@@ -260,6 +266,10 @@ class Stages:
         events = self.runs.next_events(stage) if self.runs.groups else 0
         if (work := stage.advance(self._suppliers, events)) is not None:
             self._ask_driver(work)
+            if type(work) is RunStage:
+                self.groups.began(stage.spec)
+        elif id in self.groups.stages:
+            self.groups.review(id)
         if is_spooled:
             stage.report(self.receipts, partial(self.spooled.save, stage))
             self.spooled.commit_letters(stage)

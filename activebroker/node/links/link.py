@@ -32,7 +32,7 @@ from activebroker.core.limits import MAX_FLOWS_PER_MESSAGE, MAX_FRAME_BYTES
 from activebroker.core.timeouts import HEARTBEAT, LOST_AFTER, OVERDUE_TIMEOUT
 from activebroker.node.links.pacer import Pacer
 from activebroker.node.links.set_deltas import CARRIERS, SetDeltas
-from activebroker.protocol.flows import Acknowledged, Events, FlowShared
+from activebroker.protocol.flows import Acknowledged, Events, FlowShared, ParcelBundle
 from activebroker.protocol.frame import MOST_GAPS, Buffers, Frame, decode, encode
 from activebroker.protocol.messages import (
     Body,
@@ -133,7 +133,7 @@ class Link:
             head = self._frame(body, self._sent)
             self._unacked.append((self._sent, head, buffers, self.sent_bytes))
             self.outgoing.append((head, buffers))
-        if self.metered and isinstance(body, Events):
+        if self.metered and isinstance(body, Events | ParcelBundle):
             self.sent_bytes += sum(map(len, buffers))
 
     def clear(self, now: float) -> bool:
@@ -308,7 +308,13 @@ class Link:
             else:
                 found[id(head)] = decode(head).body, buffers
         found |= {id(each): (_decoded(each.body), each.buffers) for each in pacer.waiting}
-        return [e[1].original if isinstance(e[1], StandIn) else e for e in found.values()]
+        single: list[tuple[Body, Buffers]] = []
+        for body, buffers in found.values():
+            if isinstance(body, ParcelBundle):
+                single += body.messages(buffers)
+            else:
+                single.append(buffers.original if isinstance(buffers, StandIn) else (body, buffers))
+        return single
 
     def _not_under_way(
         self, gaps: tuple[tuple[int, int], ...], now: float

@@ -6,21 +6,22 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from heapq import heappop, heappush
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from activebroker.core.errors import TEXT, ActiveBrokerError
 from activebroker.core.pandas_import import warm_up
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
-from activebroker.events import JSON, Batch, TypeRegistry
+from activebroker.events import JSON, TypeRegistry
 from activebroker.filters import Envelope, Payload, load
-from activebroker.filters.partitioned.parcels import extents_in, first_time
 from activebroker.filters.partitioned.part import KEY_GROUP
 from activebroker.filters.shipping.package_versions import differences
 from activebroker.filters.shipping.signed_envelope import signer
+from activebroker.node.dataplane.group_runs import gathered_part
 from activebroker.node.effects import ReadAhead, RunStage
 from activebroker.node.execution.block_store import Store, StoreWork
 from activebroker.node.execution.checkpoint_files import CheckpointFiles
@@ -37,11 +38,11 @@ from activebroker.protocol.roles import (
     PartRole,
     SinkRole,
 )
-from activebroker.protocol.specs import NOWHERE, Offset
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.records.turns import turn
 from activebroker.runtime.connectors.sink_target import opens_at_once
-from activebroker.runtime.threads.pool import POOL, Strand
+from activebroker.runtime.threads.actor_queue import ActorQueue
+from activebroker.runtime.threads.pool import POOL, Round, Strand, Task
 from activebroker.workers.policy import Policy
 from activebroker.workers.pool import Pool
 from activebroker.workers.spill_table import SpillTable
@@ -53,7 +54,7 @@ IN_THREADS = Policy(threads=True)
 
 class StageThreads:
     """The filters of one node's stages. `post` puts an input into the node's queue; `name` is the
-    node's. The key groups of an actor take turns."""
+    node's. The key groups and shards of an actor share one thread."""
 
     def __init__(
         self,
@@ -65,7 +66,8 @@ class StageThreads:
         limits: Policy = IN_THREADS,
         is_actor: bool = False,
     ) -> None:
-        self._key_groups = _KeyGroups() if is_actor else None
+        self._actor = ActorQueue() if is_actor else None
+        self._runs: dict[int, _Run] = {}  # of key groups, by stage, until `start_runs`
         self._differing: set[str] = set()  # the channels with other versions of packages
         self._key = key
         self._registry = registry
@@ -94,20 +96,17 @@ class StageThreads:
         else:
             executor = Executor(spec, self._unpack, self._engines, self._store)
         carry_out = guarded(executor.carry_out, spec, self._store, self._key)
-        worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post)
         is_group = isinstance(spec.role, PartRole) and spec.role.part.role == KEY_GROUP
-        worker.is_local_group = is_group and seat is None and spec.engine == "python"
         is_group |= spec.input.shard is not None and isinstance(spec.role, FilterRole)
-        if self._key_groups is not None and is_group and spec.envelope and not spec.envelope.calls:
-            worker.key_groups, worker.strand.waits = self._key_groups, True
-            self._key_groups.stages.add(spec.id)
+        actor = self._actor if is_group and spec.envelope and not spec.envelope.calls else None
+        worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post, actor)
         if isinstance(executor, Supervisor) and executor.loads_at_once:
             self._post(executor.load())  # which takes less than to wake a thread
         else:
-            worker.strand.do(warm_up)
-            worker.strand.do(lambda: self._post(executor.load()))
+            worker.do(warm_up)
+            worker.do(lambda: self._post(executor.load()))
         if isinstance(spec.role, SinkRole):
-            worker.strand.do(lambda: _prepare(executor))
+            worker.do(lambda: _prepare(executor))
 
     def compare_versions(
         self, stage: int, envelope: Envelope | None, tell: Callable[[VersionsDiffer], None]
@@ -124,7 +123,7 @@ class StageThreads:
                 tell(VersionsDiffer(channel, found[:TEXT]))
 
         if versions or channel in self._differing:
-            worker.strand.do(compare)
+            worker.do(compare)
 
     @property
     def has_workers(self) -> bool:
@@ -147,15 +146,33 @@ class StageThreads:
         return self.has_workers and not is_own and spec.engine == "python"
 
     def do(self, work: Work) -> None:
-        """Queue a piece of work of a stage."""
-        if (worker := self._stages.get(work.stage)) is not None:
-            if worker.answers_at_once(work):
-                return
-            envelope = worker.executor.spec.envelope
-            calls = envelope is not None and envelope.calls is not None
-            worker.strand.waits = calls or worker.uses_store or worker.key_groups is not None
-            worker.queued += 1
-            worker.strand.do(lambda: worker.carry_out(work))
+        """Queue a piece of work of a stage. The run of a key group waits for `start_runs`."""
+        if (worker := self._stages.get(work.stage)) is None:
+            return
+        if work.stage in self._runs:
+            self.start_runs()
+        spec = worker.executor.spec
+        calls = spec.envelope is not None and spec.envelope.calls is not None
+        worker.strand.waits = calls or worker.uses_store or worker.actor is not None
+        if isinstance(work, RunStage) and gathered_part(spec) is not None:
+            self._runs[work.stage] = _Run(worker.strand, worker, work)
+        else:
+            worker.do(partial(worker.carry_out, work), work)
+
+    def start_runs(self) -> None:
+        """Give each thread one task, with the runs of all its key groups."""
+        if not self._runs:
+            return
+        runs, self._runs = self._runs.values(), {}
+        if self._actor is not None:
+            own = (run for run in runs if run.caller.actor)
+            self._actor.do((run.work.stage, partial(run.caller.run, run), run.work) for run in own)
+        rounds: dict[object, Round] = {}
+        with POOL.lock:
+            for run in (run for run in runs if not run.caller.actor):
+                if (thread := run.strand.thread) not in rounds:
+                    rounds[thread] = run.strand.begin_round()
+                rounds[thread].append(run)
 
     def store(self, work: StoreWork) -> None:
         """Queue work on blocks."""
@@ -191,9 +208,9 @@ class StageThreads:
             self._post(answer)
 
     def unload(self, stage: int) -> None:
+        if stage in self._runs:
+            self.start_runs()
         if (worker := self._stages.pop(stage, None)) is not None:
-            if worker.key_groups is not None:
-                worker.key_groups.stages.discard(stage)
             if (sink := worker.executor.sink) is not None:
                 sink.target.interrupt()
             if worker.seat is not None:
@@ -202,7 +219,7 @@ class StageThreads:
             writes = isinstance(worker.executor.spec.role, LogRole | SinkRole)
             if writes or worker.seat or worker.strand.waits:
                 self._closing.add(closed)
-            worker.strand.end(lambda: self._close(worker.executor, closed))
+            worker.end(lambda: self._close(worker.executor, closed))
 
     def _close(self, executor: Executor | Supervisor, closed: threading.Event) -> None:
         try:
@@ -214,6 +231,8 @@ class StageThreads:
     def close(self) -> None:
         for stage in list(self._stages):
             self.unload(stage)
+        if self._actor is not None:
+            self._actor.strand.end()
         self._reserve.end(self.blocks.close)
         if self._reading is not None:
             self._reading.end(self._store.ahead.clear)
@@ -226,35 +245,12 @@ class StageThreads:
         return load(envelope, self._key, self._registry)
 
 
-class _KeyGroups:
-    """The key groups and shards of an actor. Each has a thread, so that its snapshots need not
-    wait, but only one runs a filter at a time: the actor has reserved what one instance needs."""
+class _Run(NamedTuple):
+    """A key group's run, as a call in a round of the pool."""
 
-    def __init__(self) -> None:
-        self.stages: set[int] = set()
-        self._lock = threading.Lock()
-        self._is_taken = False
-        self._waiting: list[tuple[float, Offset, int, threading.Lock]] = []
-
-    @contextmanager
-    def turn(self, work: RunStage) -> Iterator[None]:
-        """The group with the oldest round goes first, since the merger waits for that."""
-        gate, published = threading.Lock(), first_time(work.items) or 0.0
-        offset = work.spans[0][1] if work.spans else NOWHERE  # the rounds of a batch have one time
-        gate.acquire()
-        with self._lock:
-            waits, self._is_taken = self._is_taken, True
-            if waits:
-                heappush(self._waiting, (published, offset, work.stage, gate))
-        if waits:
-            gate.acquire()
-        try:
-            yield
-        finally:
-            with self._lock:
-                self._is_taken = bool(self._waiting)
-                if self._waiting:
-                    heappop(self._waiting)[-1].release()
+    strand: Strand
+    caller: _StageStrand
+    work: RunStage
 
 
 class _StageStrand:
@@ -266,15 +262,16 @@ class _StageStrand:
         carry_out: CarryOut,
         seat: StageProxy | None,
         post: Post,
+        actor: ActorQueue | None,
     ) -> None:
         self.executor, self._carry_out = executor, carry_out
-        self.seat = seat
-        self.key_groups: _KeyGroups | None = None
-        self.is_local_group = False  # a key group whose filter is in this process
-        self.queued = self._finished = 0  # pieces of work; each count has one thread that writes
-        self.strand = POOL.strand()
+        self.seat, self.actor = seat, actor
+        self.strand = POOL.strand() if actor is None else actor.strand
         role = executor.spec.role
-        self.strand.waits = self.uses_store = isinstance(role, LogRole) and role.log.in_store
+        self.uses_store = isinstance(role, LogRole) and role.log.in_store
+        self.strand.waits |= self.uses_store
+        if actor is not None:
+            actor.stages.add(executor.spec.id)
         self._post = post
         self._cpu_seconds = 0.0  # that were not reported yet
 
@@ -288,51 +285,47 @@ class _StageStrand:
         envelope = spec.envelope if isinstance(spec.role, FilterRole) else None
         return envelope is not None and envelope.on_columns
 
-    def answers_at_once(self, work: Work) -> bool:
-        """Answer blank parcels in the caller's thread, if the strand is idle. They run none of the
-        filter's code, and to wake the strand would cost more than they do."""
-        if not (self.is_local_group and isinstance(work, RunStage) and work.spans):
-            return False
-        envelope = self.executor.spec.envelope
-        if envelope is None or envelope.calls or envelope.batches or envelope.shares or work.pins:
-            return False
-        if self.queued != self._finished or not all(map(_is_blank, work.items)):
-            return False
-        self._answer(*self._timed(work))
-        return True
+    def do(self, task: Task, work: Work | None = None) -> None:
+        if self.actor is None:
+            self.strand.do(task)
+        else:
+            self.actor.do([(self.executor.spec.id, task, work)])
+
+    def end(self, task: Task) -> None:
+        if self.actor is None:
+            self.strand.end(task)
+        else:
+            self.actor.stages.discard(self.executor.spec.id)
+            self.do(task)
+
+    def run(self, run: _Run) -> None:
+        timed = self._timed(run.work)
+        self._answer(*timed, self.actor.has_runs if self.actor else bool(self.strand.thread.calls))
 
     def carry_out(self, work: Work) -> None:
-        groups = self.key_groups
-        on_columns = isinstance(work, RunStage) and self._runs_json_columns(work)
-        with groups.turn(work) if groups and isinstance(work, RunStage) else turn(on_columns):
+        with turn(isinstance(work, RunStage) and not self.actor and self._runs_json_columns(work)):
             timed = self._timed(work)
         self._answer(*timed)
-        self._finished += 1
 
     def _timed(self, work: Work) -> tuple[list[Answer], float, float]:
         begin, began_at = self._clock(), time.monotonic()
         answers = self._carry_out(work)
         return answers, self._clock() - begin, time.monotonic() - began_at
 
-    def _answer(self, answers: list[Answer], took: float, seconds: float) -> None:
-        groups = self.key_groups
+    def _answer(
+        self, answers: list[Answer], took: float, seconds: float, more: bool = False
+    ) -> None:
         self._cpu_seconds += took
         for answer in answers:
             if isinstance(answer, WorkDone):
-                answer = replace(answer, cpu_seconds=self._cpu_seconds, seconds=seconds)
-                if groups is not None:
-                    answer = replace(answer, sharers=max(1, len(groups.stages)))
-                self._cpu_seconds = 0.0
+                sharers = 1 if self.actor is None else max(1, len(self.actor.stages))
+                used, self._cpu_seconds = self._cpu_seconds, 0.0
+                answer = WorkDone(answer.stage, answer.result, used, seconds, sharers, more)
             elif isinstance(answer, StateSnapshotted):
                 answer = replace(answer, cpu_seconds=took)
             elif isinstance(answer, KeysMigrated):
                 answer = replace(answer, seconds=seconds)
             self._post(answer)
-
-
-def _is_blank(item: Batch | str) -> bool:
-    extents = [] if isinstance(item, str) else extents_in(item)
-    return bool(extents) and all(each.is_blank for each in extents)
 
 
 def _prepare(executor: Executor | Supervisor) -> None:

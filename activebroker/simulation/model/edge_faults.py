@@ -19,7 +19,7 @@ from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.inputs import Input
 from activebroker.node.node import Node
 from activebroker.protocol import parcel
-from activebroker.protocol.flows import Events
+from activebroker.protocol.flows import Events, ParcelBundle
 from activebroker.protocol.frame import decode
 from activebroker.simulation.model.machines import fed_by, planned
 from derivation.protocol import HandOver
@@ -82,6 +82,9 @@ def cost_of_nonsense(frame: tuple[bytes, Any], hub: Node, peer: Node) -> Cost | 
         case Events() as body:
             receivers = fed_by(hub, peer, [inlet for _, inlet in body.to])
             return Cost(suppliers=(body.supplier,), receivers=receivers)
+        case ParcelBundle(batches):
+            receivers = fed_by(hub, peer, [inlet for body, _ in batches for _, inlet in body.to])
+            return Cost(suppliers=tuple(body.supplier for body, _ in batches), receivers=receivers)
         case HandOver() as body:
             move = planned(hub, body.move) if body.buffer else None
             receivers = (move.plan.channel,) if move else ()

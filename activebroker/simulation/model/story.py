@@ -10,7 +10,14 @@ from activebroker.events import Batch, load
 from activebroker.node.node import Node
 from activebroker.node.registrar.messages import MARK, FromRegistrar, RegistrarLetter, ToRegistrar
 from activebroker.protocol import parcel
-from activebroker.protocol.flows import CreditReturned, Events, FlowEnded, FlowOpened, TypeAnnounced
+from activebroker.protocol.flows import (
+    CreditReturned,
+    Events,
+    FlowEnded,
+    FlowOpened,
+    ParcelBundle,
+    TypeAnnounced,
+)
 from activebroker.protocol.frame import decode
 from activebroker.protocol.messages import Answer, Call, Heard, PrepareMove, SwapFlows
 from activebroker.replication.messages import Append, Appended
@@ -59,6 +66,9 @@ class Flows:
                     batch = load(ITEM, supplier, frame[1])
                     return f"{summary(batch)} in flow {flows}", None
                 return f"events of {supplier} in flow {flows}", None
+            case ParcelBundle(batches):
+                flows = ", ".join(str(flow) for events, _ in batches for flow, _ in events.to)
+                return flows and f"parcels in flow {flows}", None
             case FlowOpened(flow, after=after):
                 behind = f" after {', '.join(map(str, after))}" if after else ""
                 return f"begin of flow {flow}{behind}", self._moves.get(flow)

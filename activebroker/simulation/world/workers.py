@@ -99,7 +99,8 @@ class Workers:
                 LOOP.reset(token)
             for answer in answers:
                 is_work = isinstance(answer, WorkDone)
-                self._host.give(structs.replace(answer, seconds=took) if is_work else answer)
+                timed = {"seconds": took, "more": stage % 3 == 0}  # as if some shared a thread
+                self._host.give(structs.replace(answer, **timed) if is_work else answer)
 
         now = self._world.env.now
         slowed = SLOWED_WORK if now < self._host.slow_until else 1.0

@@ -87,8 +87,9 @@ def test_the_rounds_of_a_slow_filter_stay_short(monkeypatch, rounds):
 def test_few_rounds_are_in_flight_while_a_key_group_is_busy(monkeypatch, rounds):
     scene = Scene()
     source, sink = derive(scene, groups=2)
-    source.publish(*[0] * 200)
-    scene.net.run_for(5)
+    for _ in range(4):  # a group's window follows the size of its last parcels
+        source.publish(*[0] * 50)
+        scene.net.run_for(2)
     rounds.clear()
     with monkeypatch.context() as busy:
         may_run = Processor._may_run

@@ -3,7 +3,6 @@
 import asyncio
 import io
 import random
-import threading
 from collections import Counter
 from dataclasses import dataclass
 
@@ -13,12 +12,11 @@ from rich.console import Console
 import activebroker as ab
 from activebroker import aio
 from activebroker.core.errors import InvalidFilter, InvalidOption, MoveRefused, PayloadRefused
-from activebroker.node.effects import RunStage
 from activebroker.observe.catalogue import Topology
 from activebroker.observe.explanation import hops, placement
 from activebroker.observe.report import report as report_of
 from activebroker.runtime.runtime import _RUNNING
-from activebroker.runtime.threads.stage_threads import _KeyGroups, _StageStrand
+from activebroker.runtime.threads.pool import Strand
 
 BROKERS = ["atlanta", "dallas", "houston"]
 
@@ -478,34 +476,12 @@ def test_a_key_has_one_group_whether_it_is_read_from_columns_or_objects(fabric, 
         assert seen(got) == seen(expected) != {}
 
 
-def test_a_parcel_without_events_wakes_no_thread(fabric, monkeypatch):
-    root, woken, do = fabric.channel("clicks", Click), [], _StageStrand.carry_out
-
-    def noted(self, work):
-        if isinstance(work, RunStage) and self.is_local_group:
-            woken.append(work.stage)
-        do(self, work)
-
-    monkeypatch.setattr(_StageStrand, "carry_out", noted)
-    with root.derive(Counts, at=BROKERS, groups=6).subscribe() as got, root.supplier() as web:
+@pytest.mark.parametrize("groups", [4, pytest.param(100, marks=pytest.mark.slow(ci=True))])
+def test_a_round_is_one_task_for_each_thread(fabric, monkeypatch, groups):
+    root, tasks, begin = fabric.channel("clicks", Click), [], Strand.begin_round
+    monkeypatch.setattr(Strand, "begin_round", lambda own: tasks.append(own.thread) or begin(own))
+    counts = root.derive(Counts, at=["atlanta"], groups=groups)
+    with counts.subscribe() as got, root.supplier() as web:
         web.publish(Click(1, 0))
         assert next(iter(got)).content == (1, 1)
-        assert len(woken) == 1
-
-
-def test_of_two_rounds_with_one_time_the_earlier_has_its_turn_first():
-    groups, order = _KeyGroups(), []
-
-    def run(stage, count):
-        with groups.turn(RunStage(stage, spans=(("web", (1, count)),))):
-            order.append(count)
-
-    with groups.turn(RunStage(0)):
-        threads = [threading.Thread(target=run, args=each) for each in ((1, 12), (2, 6))]
-        for thread in threads:
-            thread.start()
-        while len(groups._waiting) < 2:
-            threads[0].join(0.001)
-    for thread in threads:
-        thread.join()
-    assert order == [6, 12]
+        assert set(Counter(tasks).values()) == {1}

@@ -12,10 +12,11 @@ from activebroker.protocol.flows import (
 )
 
 
-def give_back(port: Port, flow: InFlow, window: float = math.inf) -> None:
+def give_back(port: Port, flow: InFlow, window: float = math.inf, of_parcels: bool = False) -> None:
     is_local = flow.source == port.context.here and window < math.inf
     if (due := flow.take_credit(port.context.now, window, is_local)) is not None:
-        port.tell(flow.source, CreditReturned(flow.id, flow.outlet, *due))
+        tell = port.tell_with_parcels if of_parcels else port.tell
+        tell(flow.source, CreditReturned(flow.id, flow.outlet, *due))
 
 
 def advance(port: Port, inlet: Inlet, nbytes: int) -> None:

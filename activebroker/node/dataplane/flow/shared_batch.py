@@ -48,6 +48,7 @@ class Shipment(Struct):
     to: list[To] = []  # of that stream
     shares: list[Share] = []
     root: str = ""  # see `FlowSpec`
+    origin: tuple[str, str] | None = None  # of parcels: see `Bundler`
 
     def takes(self, batch: object, outlet: int) -> bool:
         """Whether one more flow can join. Parts from other outlets may have rows beyond `whole`."""

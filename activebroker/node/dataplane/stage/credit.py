@@ -22,9 +22,12 @@ def return_credit(port: Port, stage: Processor) -> None:
     flows, nbytes = stage.inbox.take_consumed()
     if (meter := stage.operator.meter) is not None:
         _report_work(port, stage, meter, flows)
-    else:
+    elif flows:
+        window = stage.window if any(flow.elastic for flow in flows) else math.inf
         for flow in flows:
-            give_back(port, flow, stage.window if flow.elastic else math.inf)
+            give_back(
+                port, flow, window if flow.elastic else math.inf, stage.operator.takes_parcels
+            )
     widen(port, stage)
     if nbytes:
         advance(port, stage.inlet, nbytes)
@@ -42,7 +45,8 @@ def _report_work(
         elif (due := flow.take_credit(port.context.now, meter.window(by_time))) is not None:
             work = work or meter.take(stage.senders)
             batch_bytes = max(1, int(by_time) // STEPS)
-            port.tell(flow.source, CreditReturned(flow.id, flow.outlet, due[0], batch_bytes, work))
+            credit = CreditReturned(flow.id, flow.outlet, due[0], batch_bytes, work)
+            port.tell_with_parcels(flow.source, credit)
 
 
 def widen(port: Port, stage: Processor) -> None:

@@ -69,6 +69,7 @@ class StageOperator:
     batches: BatchLimits | None = None  # in which it takes its events
     prefix = ""  # that it puts before the names of its streams
     tables: tuple[TableRef, ...] = ()  # that it reads
+    takes_parcels = False
     meter: ParcelMeter | None = None  # of a key group whose events size the rounds
 
     # --- when its stage opens, or its filter changes --------------------------------------------
@@ -324,6 +325,7 @@ class PartitionerOperator(FilterOperator):
 
 
 class KeyGroupOperator(FilterOperator):
+    takes_parcels = True
     # Else the group with the smallest share of a round would shrink the next.
     sizing = Sizing(growth=GROWTH)
 
@@ -353,6 +355,7 @@ class KeyGroupOperator(FilterOperator):
 
 
 class MergerOperator(FilterOperator):
+    takes_parcels = True
     has_code = False
 
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:

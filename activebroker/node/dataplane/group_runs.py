@@ -1,0 +1,90 @@
+"""Gathers the answers of a filter's key groups, so that their node takes them in one step.
+
+Their output and credit then leave in one message, and the merger runs once. To a stage, an answer
+that is held back looks like a longer run. No thread idles for that while its groups have input.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from activebroker.filters.partitioned.part import KEY_GROUP, Part
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.inputs import WorkDone
+from activebroker.protocol.roles import PartRole
+from activebroker.protocol.stage_spec import StageSpec
+
+HOLD = 0.05  # seconds after which the node's next tick takes the answers that have come
+
+
+def gathered_part(spec: StageSpec) -> Part | None:
+    """The part of a key group, unless its runs only wait for async calls or for Spark."""
+    if isinstance(spec.role, PartRole) and spec.role.part.role == KEY_GROUP:
+        is_plain = spec.engine == "python" and spec.envelope and spec.envelope.calls is None
+        return spec.role.part if is_plain else None
+    return None
+
+
+@dataclass(slots=True)
+class _Runs:
+    part: Part
+    since: float
+    running: int = 0
+    held: dict[int, WorkDone] = field(default_factory=dict)
+    has_idle_thread: bool = False
+    has_input: bool = False  # for a stage whose answer is held
+
+
+class GroupRuns:
+    """The runs of key groups that are under way, or answered and held."""
+
+    def __init__(self, plane: Plane) -> None:
+        self._plane = plane
+        self.stages: dict[int, _Runs] = {}
+        self.due: list[WorkDone] = []  # for the node to take
+        self._filters: dict[str, _Runs] = {}
+
+    def began(self, spec: StageSpec) -> None:
+        if (part := gathered_part(spec)) is not None:
+            if (runs := self._filters.get(part.whole)) is None:
+                runs = self._filters[part.whole] = _Runs(part, self._plane.context.now)
+            self.stages[spec.id] = runs
+            runs.running += 1
+
+    def answered(self, done: WorkDone) -> None:
+        runs = self.stages[done.stage]
+        runs.held[done.stage] = done
+        runs.running -= 1
+        runs.has_idle_thread |= not done.more
+        self.review(done.stage)
+
+    def review(self, stage: int) -> None:
+        """Release the answers of a stage's filter, if to hold them would delay any work."""
+        if (runs := self.stages.get(stage)) is not None and stage in runs.held:
+            runs.has_input |= self._plane.stages[stage].next_item is not None
+            is_awaited = runs.has_input or not runs.part.ordered
+            if not runs.running or (runs.has_idle_thread and is_awaited):
+                self._release(runs)
+
+    def remove(self, stage: int) -> None:
+        if (runs := self.stages.pop(stage, None)) is not None:
+            runs.running -= runs.held.pop(stage, None) is None
+            self._release(runs)
+
+    def tick(self) -> None:
+        for runs in list(self._filters.values()):
+            if self._plane.context.now - runs.since >= HOLD:
+                self._release(runs)
+
+    def take_due(self) -> list[WorkDone]:
+        due, self.due = self.due, []
+        return due
+
+    def _release(self, runs: _Runs) -> None:
+        self.due += runs.held.values()
+        for stage in runs.held:
+            del self.stages[stage]
+        runs.held, runs.since = {}, self._plane.context.now
+        runs.has_idle_thread = runs.has_input = False
+        if not runs.running:
+            del self._filters[runs.part.whole]
