@@ -24,6 +24,7 @@ SHARDS = 30  # from which sources and steps may be divided
 STATE_STORE = 30  # from which states may have runs, output may be a block, and blocks may be files
 COLUMN_HASH = 30  # from which a partitioner may hash keys on columns
 ROUND_BUNDLES = 30  # from which the parcels and the credit of key groups may share a message
+SPARSE_ROUNDS = 30  # from which a round may leave key groups out
 
 
 class Added(NamedTuple):
@@ -97,6 +98,7 @@ ADDITIONS: dict[str, Added] = {
     "Work": Added(30, ignorable=True),
     "Part.column_hash": Added(COLUMN_HASH),
     "ParcelBundle": Added(ROUND_BUNDLES),
+    "Part.sparse": Added(SPARSE_ROUNDS),
     "FetchBlobs": Added(30),
     "BlobsSent": Added(30),
     "Shard": Added(30, ignorable=True),

@@ -32,7 +32,7 @@ from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, SinkRole
 from activebroker.protocol.specs import UNPLACED, Partitioning, Replay
-from activebroker.protocol.versions import COLUMN_HASH
+from activebroker.protocol.versions import COLUMN_HASH, SPARSE_ROUNDS
 
 Namer = Callable[[str], str]  # gives a name that no channel and no other step has
 
@@ -76,7 +76,9 @@ def plan_for(
         at = _place_of_partitioner(body, parent, durable)
         # A supplier of the protocol before may come at any time.
         column_hash = protocol >= COLUMN_HASH and at != SUPPLIER
-        plan[:1] = _on_key_groups(plan[0], body.partitioning, at, named, column_hash)
+        has_one_order = body.envelope.shared or body.envelope.alignment is not None
+        sparse = protocol >= SPARSE_ROUNDS and at != SUPPLIER and not has_one_order
+        plan[:1] = _on_key_groups(plan[0], body.partitioning, at, named, column_hash, sparse)
     if body.partial is not None:
         stem = name.removesuffix(f".{body.envelope.name}")  # see `default_name`
         first = named(stem if stem != name and is_partial(stem) else f"{name}.{PARTIAL}")
@@ -94,9 +96,9 @@ def default_name(graph: Graph, body: Derive, parent: str) -> str:
 
 
 def _on_key_groups(
-    step: Step, wanted: Partitioning, at: str, named: Namer, column_hash: bool
+    step: Step, wanted: Partitioning, at: str, named: Namer, column_hash: bool, sparse: bool
 ) -> Plan:
-    part = Part(MERGER, step.name, wanted.groups, wanted.ordered)
+    part = Part(MERGER, step.name, wanted.groups, wanted.ordered, sparse=sparse)
 
     def hidden(name: str, part: Part, at: str) -> Step:
         name = named(f"{step.name}/{name}")

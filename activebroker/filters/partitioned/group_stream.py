@@ -39,7 +39,7 @@ class GroupStream(KeyedStream):
 
     def begin(self, parcel: Parcel, type: str) -> None:
         self._parcel, self._ticks, self._type = parcel, None, type
-        self._base = self._numbers >> ROOM
+        self._base = max(self._numbers >> ROOM, 2 * parcel.base)
 
     def give(self, event: Event, key: Hashable, time: Any, place: int, newest: Any) -> None:
         """Filter the event at a place of the round."""

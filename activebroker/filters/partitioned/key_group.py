@@ -54,7 +54,7 @@ class RowGroup(PartRunner):
                     result.given += batches
                     if self.selection is not None:
                         self.selection.check(parcel.selection, batches, result)
-                    made.append(self._round(parcel, batches, result))
+                    made.append(_chained(self._round(parcel, batches, result), parcel))
         return self._with(made, result)
 
     def _together(self, items: Items, context: RunContext, result: RunResult) -> list[Parcel]:
@@ -68,7 +68,8 @@ class RowGroup(PartRunner):
             for own in islice(mapped, len(batches)):
                 result.extend(own)
             places = packed_places(places_of(parcel)[:1].tolist() * sum(map(len, result.batches)))
-            made.append(Parcel(parcel.supplier, parcel.round, pieces_of(result.batches), places))
+            answer = Parcel(parcel.supplier, parcel.round, pieces_of(result.batches), places)
+            made.append(_chained(answer, parcel))
         return made
 
     def _with(self, made: list[Parcel], result: RunResult) -> RunResult:
@@ -221,3 +222,10 @@ class KeyGroup(RowGroup, KeyedRunner):
 
 class JoinGroup(JoinRunner, KeyGroup):
     """Runs a keyed filter with several parents."""
+
+
+def _chained(answer: Parcel, parcel: Parcel) -> Parcel:
+    """The answer to a parcel, with what the merger needs to follow sparse rounds."""
+    if not parcel.base:
+        return answer
+    return replace(answer, count=parcel.count, base=parcel.base, groups=parcel.groups)

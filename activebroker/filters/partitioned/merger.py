@@ -51,6 +51,7 @@ from activebroker.filters.shipping.signed_envelope import Envelope
 
 Queues = list[deque[Parcel]]  # by key group
 COUNT, STREAMS, WATERMARK = "count", "streams", "watermark"  # the names of states
+BASES = "bases"
 
 
 class Merger(PartRunner):
@@ -79,21 +80,29 @@ class Merger(PartRunner):
         """Of a shared keyed filter: the numbers of the suppliers' open streams."""
         return {}
 
+    @cached_property
+    def bases(self) -> dict[str, int]:
+        """By supplier, the base of the next round. It is missing after a round was dropped."""
+        return {}
+
     def run(self, items: Items, context: RunContext = NO_CONTEXT) -> RunResult:
-        result = RunResult()
+        result, touched = RunResult(), dict[str, Queues]()
         for item, (stream, _) in zip(items, context.offsets, strict=True):
             if isinstance(item, Batch):
                 for group, parcel in parcels_in(item):
                     if parcel.round is None:
+                        self._release_all(touched, result)
                         self._forward([parcel], stream, result)
                     else:
-                        self._take(group, parcel, result)
+                        self._take(group, parcel, touched)
                 continue
             number, supplier = group_and_supplier(item)
             if number is None:  # of replayed dead letters
+                self._release_all(touched, result)
                 result.output.append((supplier, stream))
             else:
-                self._take(number, Parcel(supplier, (stream, LAST, 1), ends=True), result)
+                self._take(number, Parcel(supplier, (stream, LAST, 1), ends=True), touched)
+        self._release_all(touched, result)
         if self.watermark is not None:
             result.standing = Standing(output=self._result_times.at(self.watermark))
         return result
@@ -108,11 +117,14 @@ class Merger(PartRunner):
     def snapshot(self) -> dict[str, bytes]:
         held = {supplier: list(map(list, queues)) for supplier, queues in self.held.items()}
         states = {SHARED: held, COUNT: self.count, STREAMS: self.streams, WATERMARK: self.watermark}
+        states[BASES] = self.bases
         return {name: msgspec.msgpack.encode(each) for name, each in states.items() if each}
 
     def restore(self, states: dict[str, bytes]) -> None:
         self.count = msgspec.msgpack.decode(states[COUNT]) if COUNT in states else 0
         self.watermark = msgspec.msgpack.decode(states[WATERMARK]) if WATERMARK in states else None
+        if BASES in states:
+            self.bases.update(decoding.decode(states[BASES], type=dict[str, int]))
         if STREAMS in states:
             self.streams.update(decoding.decode(states[STREAMS], type=dict[str, int]))
         if (state := states.get(SHARED)) is not None:
@@ -122,23 +134,53 @@ class Merger(PartRunner):
     def succeed(self, old: FilterRunner, migration: Migration) -> None:
         self.restore(old.snapshot())
 
-    def _take(self, group: int, parcel: Parcel, result: RunResult) -> None:
+    def _take(self, group: int, parcel: Parcel, touched: dict[str, Queues]) -> None:
         supplier = parcel.supplier
         if (queues := self.held.get(supplier)) is None:
             queues = self.held[supplier] = [deque() for _ in range(self.part.groups)]
         queues[group].append(parcel)
-        while self._release_unordered(queues, result) or self._release(supplier, queues, result):
-            pass
-        if not any(queues):
-            del self.held[supplier]
+        touched[supplier] = queues
+
+    def _release_all(self, touched: dict[str, Queues], result: RunResult) -> None:
+        for supplier, queues in touched.items():
+            while (
+                self._release_unordered(queues, result)
+                or self._release_next(supplier, queues, result)
+                or self._release(supplier, queues, result)
+            ):
+                pass
+            if not any(queues):
+                del self.held[supplier]
+        touched.clear()
+
+    def _release_next(self, supplier: str, queues: Queues, result: RunResult) -> bool:
+        """Forward a sparse round that follows the last one, if its groups have answered it."""
+        if (base := self.bases.get(supplier)) is None:
+            return False
+        own = [queue for queue in filter(None, queues) if queue[0].base == base and queue[0].groups]
+        if not own or any((e[0].round, e[0].groups) != (own[0][0].round, len(own)) for e in own):
+            return False
+        self._forward_round([queue.popleft() for queue in own], result)
+        return True
+
+    def _forward_round(self, parcels: list[Parcel], result: RunResult) -> None:
+        self._forward(parcels, _stream_of(first := parcels[0]), result)
+        self.watermark = first.watermark
+        if first.base:
+            self.bases[first.supplier] = first.base + first.count + 1
 
     def _release(self, supplier: str, queues: Queues, result: RunResult) -> bool:
         """Forward the next round, if every group has answered it, or a later one."""
         if not all(queues):
             return False
-        round = min(queue[0].round or () for queue in queues)
+        round = min(heads := [queue[0].round or (0, 0, 0) for queue in queues])
         parcels = [queue.popleft() for queue in queues if queue[0].round == round]
-        if len(parcels) < len(queues) or len({each.last for each in parcels}) > 1:
+        self.bases.pop(supplier, None)
+        # A sparse round comes here after a lost one. It counts if all groups continue its stream,
+        # as after a repair. Else its supplier was lost, whose output ends before the first hole.
+        continues = all(stream == round[0] and end != LAST for stream, end, _ in heads)
+        wanted = (continues and parcels[0].groups) or len(queues)
+        if len(parcels) < wanted or len({each.last for each in parcels}) > 1:
             self._drop(parcels, result)
             # A stopped key group has missed the round, but the filters below need its ends.
             if (suppliers := parcels[0].suppliers) is not None:
@@ -148,8 +190,7 @@ class Merger(PartRunner):
         elif parcels[0].ends:
             result.output.append((supplier, _stream_of(parcels[0])))
         else:
-            self._forward(parcels, _stream_of(parcels[0]), result)
-            self.watermark = parcels[0].watermark
+            self._forward_round(parcels, result)
         return True
 
     def _release_unordered(self, queues: Queues, result: RunResult) -> bool:

@@ -4,6 +4,9 @@ The partitioner cuts each supplier's stream into *rounds*. Every key group gets 
 round, with its events and the round's progress of event time, and answers with one parcel of
 output. So the merger knows when a round is complete, and waits for no later event.
 
+A *sparse* round leaves out the groups without events. Their rows in a batch of parcels are
+*vacant*, so that offsets still count rounds.
+
 A shared filter has one stream of rounds for all suppliers.
 
 Parcels are in checkpoints: fields may only be added, with defaults.
@@ -39,6 +42,7 @@ LAST = 2**63 - 1
 PARCEL_EVENTS = 512  # on average at most: a key group takes a parcel whole
 Round = tuple[int, int, int]  # a stream, an offset in it, and a number; they rise in a stream
 Tie = tuple[int | float, ...]
+VACANT = -1  # the group of a row without a parcel
 _MARK = "\x1e"
 
 
@@ -94,7 +98,7 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     pieces: tuple[Piece, ...] = ()
     places: bytes = b""  # in the round, of each event
     last: tuple[int, int] = (0, 0)  # sequence number and time of the stream's last event so far
-    count: int = 0  # events of the round, in all groups; only aligned groups pass it on
+    count: int = 0  # events of the round, in all groups; aligned groups pass it on
     # To a key group:
     newest: bytes = b""  # the round's newest event time at each of these events, and at its end
     ticks: bytes = b""  # if the filter has timers or `on_expire`
@@ -109,6 +113,9 @@ class Parcel(msgspec.Struct, frozen=True, omit_defaults=True):
     turns: bytes = b""  # of each event, its number in the order in which the group forwarded them
     keys: bytes = b""  # of each event, a number for its key; only if the filter is aligned
     watermark: int | float | None = None  # of an operator, after the round
+    # If rounds may be sparse. Key groups pass these on, with `count`.
+    base: int = 0  # 1 in a supplier's first round; the next has `base + count + 1`
+    groups: int = 0  # that have a parcel of the round; 0 if all have
 
 
 class Extent(msgspec.Struct, frozen=True, gc=False):
@@ -175,13 +182,33 @@ def as_batch(supplier: str, parcels: Sequence[tuple[int, Parcel]]) -> Batch:
     return SmallBatch(supplier, PARCEL, [header, header, groups, data])
 
 
+def as_round(supplier: str, parcels: Sequence[tuple[int, Parcel]], groups: int) -> Batch:
+    """As `as_batch`, with a row for each of so many key groups."""
+    return spread(as_batch(supplier, parcels), [group for group, _ in parcels], groups)
+
+
+def spread(batch: Batch, rows: Sequence[int], count: int) -> Batch:
+    """A batch of `count` rows that has the parcels of another in these, and is otherwise vacant."""
+    if count == len(batch):
+        return batch
+    header, groups, data = [0] * count, [VACANT] * count, [b""] * count
+    for row, group, parcel in zip(rows, batch._values(2), batch._values(3), strict=True):
+        groups[row], data[row] = group, parcel
+    return SmallBatch(batch.supplier, PARCEL, [header, header, groups, data])
+
+
+def is_sparse(round: Batch) -> bool:
+    return VACANT in round._values(2)
+
+
 def parcels_in(batch: Batch) -> Iterator[tuple[int, Parcel]]:
     """The reverse of `as_batch`."""
     if isinstance(batch, SmallBatch):
         groups, data = batch.lists[2:]
     else:
         groups, data = (each.to_pylist() for each in batch.columns.columns[2:])
-    return zip(groups, map(_decoder.decode, data), strict=True)
+    rows = zip(groups, data, strict=True)
+    return ((group, _decoder.decode(parcel)) for group, parcel in rows if group != VACANT)
 
 
 def extents_in(batch: Batch) -> list[Extent]:

@@ -27,6 +27,7 @@ class Part(msgspec.Struct, frozen=True):
     ordered: bool = True
     number: int = 0  # of a key group
     column_hash: bool = False  # of a partitioner: which hash of `key_hash.py` it uses
+    sparse: bool = False  # a round may leave key groups out: see `sparse_partitioner.py`
 
 
 class PartRunner(FilterRunner):

@@ -48,6 +48,8 @@ class StreamCut(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Partitioner(Splitter):
+    cut_class = StreamCut
+
     @cached_property
     def table(self) -> MutableMapping[str, bytes]:
         """Takes events that spill."""
@@ -64,7 +66,7 @@ class Partitioner(Splitter):
                 if isinstance(item, Batch):
                     self.replay(item, result)
         else:
-            cuts = [decoding.decode(data, type=StreamCut) for data in context.cuts]
+            cuts = [decoding.decode(data, type=self.cut_class) for data in context.cuts]
             self._partition(_joined(items, context), cuts, context, result)
         return result
 
@@ -88,15 +90,21 @@ class Partitioner(Splitter):
         for cut in cuts:
             if cut.source[0] in waiting:
                 continue
-            if backlog.has_reached(cut.source, cut.end):
+            if self._can_repeat(cut):
                 self._repeat(cut, result)
             elif backlog.is_superseded(cut.source):  # the rest was lost with its supplier
-                self._drain(cut.source, result)
+                self._give_up(cut, result)
             else:
                 waiting.add(cut.source[0])
         for source in backlog.sources:
             if source[0] not in waiting:
                 self._drain(source, result)
+
+    def _can_repeat(self, cut: StreamCut) -> bool:
+        return self._backlog.has_reached(cut.source, cut.end)
+
+    def _give_up(self, cut: StreamCut, result: RunResult) -> None:
+        self._drain(cut.source, result)
 
     def _cut(self, source: Source, batch: Batch | None, counts: Ints, result: RunResult) -> None:
         """Make new rounds."""
@@ -119,7 +127,11 @@ class Partitioner(Splitter):
                 runs += zip(places[firsts].tolist(), groups[firsts].tolist(), strict=True)
             last = assigned.batch.last_seq, int(assigned.batch.times[-1])
             cut = StreamCut(source, int(own[0]), int(own[-1]) + 1, last, tuple(runs))
-            self._send(cut, [assigned], places, result)
+            self._send(self._completed(cut, assigned), [assigned], places, result)
+
+    def _completed(self, cut: StreamCut, assigned: Assigned) -> StreamCut:
+        """A new cut, with whatever else a subclass chooses for its round."""
+        return cut
 
     def _hold(
         self, source: Source, batch: Batch | None, counts: Ints, upto: int, result: RunResult
@@ -131,6 +143,9 @@ class Partitioner(Splitter):
 
     def _repeat(self, cut: StreamCut, result: RunResult) -> None:
         """Make a round again, of those of its events that are here."""
+        self._send(cut, *self._events_of(cut, result), result)
+
+    def _events_of(self, cut: StreamCut, result: RunResult) -> tuple[list[Assigned], Ints]:
         self._backlog.take(cut.source, cut.first)  # these were not sent here the first time
         assigned, places = [], [np.empty(0, np.int64)]
         for run in self._backlog.take(cut.source, cut.end):
@@ -142,7 +157,7 @@ class Partitioner(Splitter):
                         groups=groups[firsts.searchsorted(places[-1], "right") - 1]
                     )
                 assigned.append(some)
-        self._send(cut, assigned, np.concatenate(places), result)
+        return assigned, np.concatenate(places)
 
     def _drain(self, source: Source, result: RunResult, whole: bool = True) -> None:
         for run in self._backlog.drain(source, whole):

@@ -15,6 +15,7 @@ from activebroker.filters.partitioned.operator_group import OperatorGroup
 from activebroker.filters.partitioned.part import MERGER, PARTITIONER, Part, PartRunner
 from activebroker.filters.partitioned.partitioner import Partitioner
 from activebroker.filters.partitioned.shared_partitioner import SharedPartitioner
+from activebroker.filters.partitioned.sparse_partitioner import SparsePartitioner
 from activebroker.filters.runners.runner import FilterRunner
 from activebroker.filters.shipping.payload import Payload
 from activebroker.filters.shipping.signed_envelope import Envelope
@@ -28,6 +29,8 @@ def part_runner(payload: Payload, envelope: Envelope, part: Part) -> FilterRunne
         runner = Merger.of(*given)
     elif part.role == PARTITIONER and aligned:
         runner = (KeyedPartitioner if keyed else OperatorPartitioner)(*given)
+    elif part.role == PARTITIONER and part.sparse:
+        runner = SparsePartitioner.of(*given)
     elif part.role == PARTITIONER:
         runner = (SharedPartitioner if envelope.shared else Partitioner).of(*given)
     elif envelope.calls is not None:  # imported here, since asyncio takes a while

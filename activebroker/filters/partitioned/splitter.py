@@ -88,8 +88,11 @@ class Groups(dict[Any, int]):
         return (hashes_of(batch, fields) % np.uint64(self._part.groups)).astype(np.int64)
 
 
-def shares_of(batches: Sequence[Batch], groups: Sequence[Ints], count: int) -> Iterator[Share]:
-    """The share of each of `count` key groups. An event whose group is `count` is in none."""
+def shares_of(
+    batches: Sequence[Batch], groups: Sequence[Ints], count: int, only: Sequence[int] = ()
+) -> Iterator[Share]:
+    """The share of each of `count` key groups, or `only` of some. An event whose group is `count`
+    is in none."""
     parts: defaultdict[int, list[Batch]] = defaultdict(list)
     rows: defaultdict[int, list[Ints]] = defaultdict(list)
     start = 0
@@ -103,7 +106,7 @@ def shares_of(batches: Sequence[Batch], groups: Sequence[Ints], count: int) -> I
         start += len(batch)
     least = sum(batch.nbytes for batch in batches) // (SKEW * count)
     empty = Share((), np.empty(0, np.int64), bytes(least))
-    for group in range(count):
+    for group in only or range(count):
         if pieces := pieces_of(parts[group]) if group in parts else ():
             padding = bytes(max(0, least - sum(len(piece.data) for piece in pieces)))
             yield Share(pieces, np.concatenate(rows[group]), padding)
@@ -229,13 +232,13 @@ class Splitter(PartRunner):
         return np.fromiter(map(self._groups.__getitem__, keys), np.int64)[codes]
 
     def parcels(
-        self, common: Parcel, assigned: Sequence[Assigned], places: Ints
+        self, common: Parcel, assigned: Sequence[Assigned], places: Ints, only: Sequence[int] = ()
     ) -> list[tuple[int, Parcel]]:
         """Of a round that has the events of one stream, in their order."""
         newest = list(accumulate(chain.from_iterable(some.times for some in assigned), max))
         if newest and needs_ticks(self._payload.cls):
             common = replace(common, ticks=_ticks(assigned, places, newest).packed())
-        return self.split(common, assigned, places, newest)
+        return self.split(common, assigned, places, newest, only)
 
     def replay(self, batch: Batch, result: RunResult) -> None:
         """Pass on dead letters, which are in no round."""
@@ -244,18 +247,24 @@ class Splitter(PartRunner):
             result.forward(as_batch(batch.supplier, self.split(common, [assigned], places, [])))
 
     def split(
-        self, common: Parcel, assigned: Sequence[Assigned], places: Ints, newest: list[Any]
+        self,
+        common: Parcel,
+        assigned: Sequence[Assigned],
+        places: Ints,
+        newest: list[Any],
+        only: Sequence[int] = (),
     ) -> list[tuple[int, Parcel]]:
         """Add each group's events to what all parcels of a round have in common. `places` is by
         row; so is `newest`, which ends with the round's own, and is empty without a watermark."""
         batches, groups = [each.batch for each in assigned], [each.groups for each in assigned]
         parcels = []
-        for pieces, rows, padding in shares_of(batches, groups, self.part.groups):
+        for pieces, rows, padding in shares_of(batches, groups, self.part.groups, only):
+            padding += common.padding
             at, seen = packed_places(places[rows]) if pieces else b"", b""
             if newest:
                 seen = pickle.dumps([*map(newest.__getitem__, rows.tolist()), newest[-1]], 5)
             parcels.append(replace(common, pieces=pieces, places=at, newest=seen, padding=padding))
-        return list(enumerate(parcels))
+        return list(zip(only or range(self.part.groups), parcels, strict=True))
 
     @cached_property
     def _parents(self) -> Parents:

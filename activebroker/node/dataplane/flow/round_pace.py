@@ -17,10 +17,10 @@ PARCEL_SECONDS = 0.004
 
 class RoundPace:
     """A round should take so many `seconds`, and have at most `growth` times the events that were
-    timed so far."""
+    timed so far. It has `untimed` events while the groups have reported only blank parcels."""
 
-    def __init__(self, seconds: float, growth: int) -> None:
-        self._aim, self._growth = seconds, growth
+    def __init__(self, seconds: float, growth: int, untimed: float = math.inf) -> None:
+        self._aim, self._growth, self._untimed = seconds, growth, untimed
         self.groups: set[str] = set()  # that report their work
         self._seconds: dict[str, float] = {}  # by place, for the recent events of all places
         self._events = 0.0
@@ -31,7 +31,7 @@ class RoundPace:
     def events(self) -> float:
         """The events whose share the slowest place takes in time."""
         if not self._timed:
-            return math.inf
+            return self._untimed if self.groups else math.inf
         allowed = self._aim + PARCEL_SECONDS * len(self.groups)
         seconds = max(self._seconds.values())
         in_time = allowed * self._events / seconds if seconds else math.inf

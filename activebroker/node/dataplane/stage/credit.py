@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 
-from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.core.limits import FIRST_CREDIT_BYTES, FLOW_CREDIT_BYTES
 from activebroker.node.dataplane.flow.credit import advance, give_back
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.flow.window import STEPS
@@ -42,7 +42,11 @@ def _report_work(
         by_time = min(stage.window, FLOW_CREDIT_BYTES)
         if not flow.elastic:
             give_back(port, flow)
-        elif (due := flow.take_credit(port.context.now, meter.window(by_time))) is not None:
+            continue
+        due = flow.take_credit(port.context.now, window := meter.window(by_time))
+        if due is None and meter.is_sparse and flow.window == FIRST_CREDIT_BYTES:
+            due = flow.widen(window), 0  # until its first report, its bytes limit all rounds
+        if due is not None:
             work = work or meter.take(stage.senders)
             batch_bytes = max(1, int(by_time) // STEPS)
             credit = CreditReturned(flow.id, flow.outlet, due[0], batch_bytes, work)

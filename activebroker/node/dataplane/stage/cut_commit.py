@@ -14,7 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from activebroker.filters.partitioned.parcels import is_sparse
 from activebroker.filters.shared import Update
+from activebroker.matching import Chunk
 from activebroker.node.dataplane.flow.outlet import Outlet
 from activebroker.node.dataplane.stage.activity import AFTER_OUTPUT, INPUT, StageTask, blocks
 from activebroker.node.dataplane.stage.checkpointer import Checkpointer
@@ -22,17 +24,29 @@ from activebroker.node.dataplane.stage.inbox import Item
 from activebroker.node.dataplane.stage.output_policy import OutputPolicy
 from activebroker.protocol.specs import Cut, cuts_after
 
+CATCH_UP = 5.0  # seconds after a sparse round, at which all key groups get a round
+
 
 class CutCommit(OutputPolicy):
     """Holds back each round of a partitioner until the directory has stored where it was cut.
     `recorded` has the cuts that earlier places have stored."""
 
-    def __init__(self, checkpointer: Checkpointer, outlet: Outlet, recorded: Iterable[Cut]) -> None:
+    def __init__(
+        self,
+        checkpointer: Checkpointer,
+        outlet: Outlet,
+        recorded: Iterable[Cut],
+        sparse: bool = False,
+    ) -> None:
         super().__init__(checkpointer, outlet)
         self.unsent: list[Item] = []
         self._recorded = tuple(recorded)
         self._untold: tuple[Cut, ...] = ()
         self._unanswered = 0  # messages with cuts
+        self._sparse = sparse
+        # The last round at an earlier place may have been sparse, or blank and still to repeat.
+        self._wants_timer, self._has_timer = sparse, False
+        self.is_run_due = sparse and bool(self._recorded)
         checkpointer.lead_subscribers()
 
     def cuts_to_repeat(self) -> tuple[bytes, ...]:
@@ -41,13 +55,26 @@ class CutCommit(OutputPolicy):
 
     def note_cuts(self, items: list[Item], cuts: Sequence[bytes]) -> None:
         if items and self._checkpointer.in_use:
+            self._checkpointer.covered({}, 1)  # a blank round has no input to make one due
             known = {(cut.supplier, cut.upto) for cut in self._recorded}
             rounds = zip(self._offsets_of(items), cuts, strict=True)
             self._untold = tuple(Cut(*at, data) for at, data in rounds if at not in known)
 
     def made(self, items: list[Item], update: Update | None) -> None:
+        if self._sparse and not self._has_timer:
+            self._wants_timer |= any(isinstance(e, Chunk) and is_sparse(e.batch) for e in items)
         self.unsent += items
         self.emit(self.release())
+
+    def take_timer(self) -> float | None:
+        if not self._wants_timer:
+            return None
+        self._wants_timer, self._has_timer = False, True
+        return CATCH_UP
+
+    def timer_fired(self) -> bool:
+        self._has_timer, self.is_run_due = False, self._sparse
+        return self._sparse
 
     def take_cuts(self) -> tuple[Cut, ...]:
         cuts, self._untold = self._untold, ()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Iterable
 from itertools import chain
 from typing import assert_never
@@ -17,7 +16,7 @@ from activebroker.filters.batch_limits import BatchLimits
 from activebroker.filters.call_options import Offer
 from activebroker.filters.event_time.output_watermark import UNCHANGED, UNKNOWN
 from activebroker.filters.event_time.progress import is_progress
-from activebroker.filters.partitioned.parcels import group_prefix, suppliers_in
+from activebroker.filters.partitioned.parcels import group_prefix, spread, suppliers_in
 from activebroker.filters.partitioned.part import KEY_GROUP, PARTITIONER, Part
 from activebroker.filters.tables.reference import TableRef
 from activebroker.matching import COUNTED, Chunk
@@ -291,6 +290,7 @@ class PartitionerOperator(FilterOperator):
     def __init__(self, spec: StageSpec, envelope: Envelope, role: roles.PartRole) -> None:
         super().__init__(spec, envelope)
         self.reorders, self.commits, self.tables, self._cuts = True, False, (), role.cuts
+        self._is_sparse = role.part.sparse
         if self.batches is not None:  # one for each group
             self.batches = structs.replace(self.batches, size=self.batches.size * role.part.groups)
         self.order = self.order or (RecordedOrder if envelope.shared else None)
@@ -298,8 +298,8 @@ class PartitionerOperator(FilterOperator):
     def on_open(
         self, checkpointer: Checkpointer, outlet: Outlet
     ) -> tuple[InputOrder, OutputPolicy]:
-        outlet.rounds = RoundPace(WORK_SECONDS, GROWTH)
-        return InputOrder(), CutCommit(checkpointer, outlet, self._cuts)
+        outlet.rounds = RoundPace(WORK_SECONDS, GROWTH, 1 if self._is_sparse else math.inf)
+        return InputOrder(), CutCommit(checkpointer, outlet, self._cuts, self._is_sparse)
 
     def batcher(self, inbox: StageInbox) -> Batcher | None:
         return Batcher(self.batches, inbox, deals=True) if self.batches else None
@@ -333,25 +333,47 @@ class KeyGroupOperator(FilterOperator):
         super().__init__(spec, envelope)
         self.aligns, self.reorders, self.order = False, False, None
         self.prefix, self._groups = group_prefix(part.number), part.groups
+        self._is_sparse = part.sparse
         self.batches = None  # its rows are parcels
         if not (self.calls or self.sizing.has_fixed_time):  # whose calls take several parcels
-            self.meter = ParcelMeter(part.groups)
+            self.meter = ParcelMeter(part.groups, part.sparse)
 
     def begins(self, piece: WorkPiece) -> Offsets:
         """The number of rounds before this piece. Rounds that were lost with their supplier count
         too, or the merger would take the next answers of a recovered group for repetitions."""
-        chunks = [item for item in piece.items if isinstance(item, Chunk)]
-        rounds = Counter(map(supplier_of, chunks))
         return {
-            self.prefix + name: (stream, count // self._groups - rounds[name])
-            for name, (stream, count) in _spans(chunks)
+            self.prefix + name: (piece.upto[name][0], rounds[-1] - self._rows(rounds))
+            for name, rounds in self._rounds(piece).items()
         }
+
+    def _rounds(self, piece: WorkPiece) -> dict[str, list[int]]:
+        """By stream, the numbers of a piece's rounds."""
+        rounds: dict[str, list[int]] = {}
+        for item in piece.items:
+            if isinstance(item, Chunk):
+                rounds.setdefault(item.batch.supplier, []).append(item.upto[1] // self._groups)
+        return rounds
+
+    def _rows(self, rounds: list[int]) -> int:
+        return rounds[-1] - rounds[0] + 1 if self._is_sparse else len(rounds)
+
+    def _spread(self, item: Item, rounds: list[int]) -> Item:
+        """Give each answer the offset of its round, whichever rounds have shared the piece."""
+        if not (isinstance(item, Chunk) and 1 < len(rounds) <= len(item.batch)):
+            return item
+        rows = [round - rounds[0] for round in rounds]
+        rows += range(rows[-1] + 1, rows[-1] + 1 + len(item.batch) - len(rounds))  # of `on_end`
+        return Chunk(spread(item.batch, rows, rows[-1] + 1), upto=item.upto)
 
     def spans(self, piece: WorkPiece) -> Spans:
         return _spans(piece.items)
 
     def made(self, result: RunResult, piece: WorkPiece, inputs: Offsets) -> list[Item]:
-        return [_renamed(item, self.prefix) for item in super().made(result, piece, inputs)]
+        made = super().made(result, piece, inputs)
+        if self._is_sparse and len(piece.items) > 1:
+            rounds = self._rounds(piece)
+            made = [self._spread(item, rounds.get(supplier_of(item), [])) for item in made]
+        return [_renamed(item, self.prefix) for item in made]
 
 
 class MergerOperator(FilterOperator):

@@ -19,6 +19,7 @@ class OutputPolicy(StageActivity):
     the same again. `OutputCommit` and `CutCommit` hold it back."""
 
     commits = False  # output waits for a checkpoint
+    is_run_due = False  # the runner has output to make without input
     unsent: Sequence[Item] = ()
 
     def __init__(self, checkpointer: Checkpointer, outlet: Outlet) -> None:
@@ -55,6 +56,14 @@ class OutputPolicy(StageActivity):
 
     def cuts_stored(self) -> None:
         """Note that the directory has stored these cuts."""
+
+    def take_timer(self) -> float | None:
+        """Return once the seconds after which `timer_fired` is to be called."""
+        return None
+
+    def timer_fired(self) -> bool:
+        """Returns whether the stage's idle timer was the one that it has asked for."""
+        return False
 
     def give_up_home(self) -> None:
         """Stop sending updates of shared objects, since the fabric is lost. Events still leave."""

@@ -14,8 +14,8 @@ LEAST_WINDOW = 2048  # bytes; with less, each empty parcel would cost a message 
 class ParcelMeter:
     """Times the events of one of so many `groups`, and keeps few rounds in flight."""
 
-    def __init__(self, groups: int) -> None:
-        self._groups = groups
+    def __init__(self, groups: int, is_sparse: bool = False) -> None:
+        self._groups, self.is_sparse = groups, is_sparse
         self._events, self._seconds = 0, 0.0  # that are not reported yet
         self._nbytes = self._share = 0  # of the largest recent parcel, and its events
 

@@ -287,6 +287,8 @@ class Processor:
             # In a log, a supplier's next events may lie behind those that wait here.
             takes = outlet.ready and not (self.spec.input.logged and self.inbox)
             self.order.before_step(context, outlet, takes, outlet.ready and not self.busy)
+        if is_running and (after := self.output.take_timer()) is not None:
+            context.effects.append(SetTimer(("idle", id), after))
         if self.batcher is not None:
             ends = inlet.quiet or inlet.closing or self.termination.is_planned
             is_urgent = ends or self.handover.is_under_way or self.changer.is_under_way
@@ -347,6 +349,8 @@ class Processor:
 
     def idle(self) -> Effect | None:
         """Return the run of the idle hook, unless something has arrived since its timer was set."""
+        if self.output.timer_fired():
+            return None
         is_due, self.inbox.is_quiet = self.inbox.is_quiet and self.spec.successor is None, True
         if not (is_due and self.scheduler.allows(StageTask.IDLE_HOOK) and self._may_run()):
             return None
@@ -426,6 +430,10 @@ class Processor:
         self.watermarks.take(self)
         if self.order.due and self.spec.successor is None:  # whose output would reach nobody
             return self._work(takes=False) if outlet.ready and self._may_run() else None
+        if self.output.is_run_due and self.spec.successor is None and outlet.ready:
+            self.output.is_run_due = False
+            if self._may_run():
+                return self._work(takes=False)
         while (change := self.changer.start(beside, self.output.commits)) is None and self._next():
             if self.changer.awaits_subscribers:
                 return None

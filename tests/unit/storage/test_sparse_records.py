@@ -1,0 +1,64 @@
+"""The stored parts, cuts and states of sparse rounds keep their meaning."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from activebroker.events import EventType, TypeRegistry, encode
+from activebroker.filters import FilterSpec, KeyedFilter, analyse, load, pack
+from activebroker.filters.partitioned.parcels import as_batch, parcels_in
+from activebroker.filters.partitioned.part import KEY_GROUP, MERGER, PARTITIONER, Part
+from activebroker.filters.partitioned.runners import part_runner
+from activebroker.filters.runners.results import RunContext
+
+KEY, STORED = b"k" * 32, Path(__file__).parent / "stored/sparse_rounds_1.msgpack"
+
+
+@dataclass(frozen=True)
+class Call:
+    line: int
+
+
+class ByLine(KeyedFilter):
+    key = "line"
+
+    def enqueue(self, event):
+        super().enqueue(event)
+
+
+def runner_of(part, **changes):
+    spec, type = FilterSpec.of(ByLine).partitioned(), EventType.of(Call)
+    envelope = pack(spec, type, analyse(spec, type), key=KEY)
+    part = msgspec.structs.replace(part, **changes)
+    return part_runner(load(envelope, KEY, TypeRegistry()), envelope, part)
+
+
+def run(runner, batches, upto=0, cuts=()):
+    return runner.run(batches, RunContext([("A", (1, upto))] * len(batches), cuts=cuts))
+
+
+def round_of(partitioner, seq, cuts=()):
+    """The cuts and the key groups' answers for one event."""
+    made = run(partitioner, [encode(EventType.of(Call), [Call(seq)], "A", seq, 0)], seq + 1, cuts)
+    answers = []
+    for number, parcel in parcels_in(*made.batches):
+        group = runner_of(partitioner.part, role=KEY_GROUP, number=number)
+        answers += run(group, [as_batch("A", [(number, parcel)])]).batches
+    return made.cuts, answers
+
+
+def test_a_stored_cut_is_repeated_and_the_merger_continues():
+    """Event 0 was forwarded, event 1 has only its cut, and the merger holds event 2."""
+    form = tuple[Part, dict[str, bytes], list[bytes], dict[str, bytes]]
+    part, trails, cuts, held = msgspec.msgpack.decode(STORED.read_bytes(), type=form)
+    (merger := runner_of(part, role=MERGER)).restore(held)
+    for given in ((), cuts):
+        (partitioner := runner_of(part, role=PARTITIONER)).restore(trails)
+        made, answers = round_of(partitioner, 1, given)
+        assert made == cuts and len(answers) == 1
+    assert [batch.first_seq for batch in run(merger, answers).batches] == [1, 2]
+
+
+def test_a_part_of_protocol_29_has_no_sparse_rounds():
+    assert not msgspec.convert({"role": MERGER, "whole": "out", "groups": 3}, Part).sparse
