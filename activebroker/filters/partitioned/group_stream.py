@@ -8,9 +8,11 @@ merger can order the output of different groups.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from itertools import chain, repeat
+from operator import itemgetter, sub
+from typing import Any, NamedTuple
 
 from activebroker.events import Event
 from activebroker.filters.event_time.shifts import earliest, shifted
@@ -22,7 +24,14 @@ from activebroker.filters.runners.keyed_stream import KeyedStream
 BEFORE, AT = 0, 1  # an event's two places: for what is due before it, and for itself
 ROOM = 20  # bits for the keys and timers that begin at one place
 
-Rank = tuple[int, Tie, Hashable]  # with the key that has forwarded the event
+
+class Ranks(NamedTuple):
+    """Where each forwarded event belongs. Only those of hooks or with a watermark have the last
+    two."""
+
+    places: list[int]
+    ties: list[Tie]
+    keys: list[Hashable]  # that has forwarded it
 
 
 class GroupStream(KeyedStream):
@@ -30,7 +39,10 @@ class GroupStream(KeyedStream):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._ranks: list[Rank] = []  # of what was forwarded
+        self._ranks = Ranks([], [], [])
+        # During `give_all`: the events' places, and how much was forwarded before each so far.
+        self._places: Sequence[int] = ()
+        self._before: list[int] = []
         self._place_now = 0
         self._base = 0  # the places of earlier rounds
         self._parcel = Parcel("", None)
@@ -51,18 +63,21 @@ class GroupStream(KeyedStream):
     def give_all(self, events: list[Event], keys: list[Hashable], places: Sequence[int]) -> None:
         """Filter events at these places, where there is no watermark. One run for all costs
         less than a cheap filter does; a run for each would cost more."""
+        self._places, self._before = places, (before := list[int]())
+        noted = map(before.append, map(len, repeat(self.forwarded)))  # without a Python frame
+        self.run(map(itemgetter(0), zip(events, noted, strict=False)), keys)
+        self._places, self._before = (), []
+        counts = map(sub, [*before[1:], len(self.forwarded)], before)
+        own = [2 * place + AT for place in places]
+        is_plain = len(self.forwarded) == len(own) and before == [*range(len(own))]
+        self._ranks.places.extend(
+            own if is_plain else chain.from_iterable(map(repeat, own, counts))
+        )
 
-        def entered() -> Iterator[Event]:
-            forwarded, ranks, base = self.forwarded, self._ranks, self._base
-            for event, key, row in zip(events, keys, places, strict=True):
-                place = 2 * row + AT
-                if (first := base + place << ROOM) > self._numbers:
-                    self._numbers = first
-                yield event
-                if new := len(forwarded) - len(ranks):
-                    ranks += [(place, (), key)] * new
-
-        self.run(entered(), keys)
+    def _next(self) -> int:
+        if self._before:
+            self._enter(2 * self._places[len(self._before) - 1] + AT)
+        return super()._next()
 
     def complete(self, newest: Any) -> None:
         if newest is not None:
@@ -72,13 +87,13 @@ class GroupStream(KeyedStream):
         self._place_now = 0
         self._set_header(self._last_supplier, *self._parcel.last)
 
-    def take_ranked(self) -> tuple[list[Event], list[Rank]]:
+    def take_ranked(self) -> tuple[list[Event], Ranks]:
         """What was forwarded since the last call, and where each event belongs."""
         ranks = self._ranks
         return self.take(), ranks
 
     def take(self) -> list[Event]:
-        self._ranks = []
+        self._ranks = Ranks([], [], [])
         return super().take()
 
     def _catch_up(self, newest: Any) -> None:
@@ -111,9 +126,11 @@ class GroupStream(KeyedStream):
 
     def _rank(self, tie: Tie, key: Hashable) -> None:
         """Give a rank to the events that were forwarded last."""
-        if new := len(self.forwarded) - len(self._ranks):
+        if new := len(self.forwarded) - len(self._ranks.places):
             own = self._place_now % 2 == AT  # no other group has this place
-            self._ranks += [(self._place_now, () if own else tie, key)] * new
+            self._ranks.places.extend([self._place_now] * new)
+            self._ranks.ties.extend([() if own else tie] * new)
+            self._ranks.keys.extend([key] * new)
 
     def _run_timer(self, at: Any, number: int, key: Hashable) -> None:
         super()._run_timer(at, number, key)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from activebroker.core.streams import ROUNDS
 from activebroker.events import Batch, Event
-from activebroker.filters.partitioned.group_stream import GroupStream
+from activebroker.filters.partitioned.group_stream import GroupStream, Ranks
 from activebroker.filters.partitioned.parcels import (
     LAST,
     Parcel,
@@ -121,12 +121,12 @@ class KeyGroup(RowGroup, KeyedRunner):
         newest = pickle.loads(parcel.newest) if parcel.newest else [None]
         stream.begin(parcel, self._payload.input.name)
         read = [self._events(batch, result) for batch in batches]
-        events = [event for _, some, _ in read for event in some]
-        starts = accumulate(map(len, batches), initial=0)
-        rows = [
-            start + row for (*_, some), start in zip(read, starts, strict=False) for row in some
-        ]
-        if len(batches) > 1:
+        if len(read) == 1:
+            _, events, rows = read[0]
+        else:
+            events = [event for _, some, _ in read for event in some]
+            starts = zip(read, accumulate(map(len, batches), initial=0), strict=False)
+            rows = [start + row for (*_, some), start in starts for row in some]
             order = sorted(range(len(rows)), key=lambda index: places[rows[index]])
             events, rows = [events[index] for index in order], [rows[index] for index in order]
         good, keys, times, lost = self._keys.read(events)
@@ -140,7 +140,8 @@ class KeyGroup(RowGroup, KeyedRunner):
             for row, event, key, time in zip(rows, good, ready, times or rows, strict=True):
                 stream.give(event, key, time, places[row], newest[row])
         elif good:
-            stream.give_all(good, keys, [places[row] for row in rows])
+            is_whole = len(read) == 1 and len(rows) == len(places)
+            stream.give_all(good, keys, places if is_whole else [places[row] for row in rows])
         stream.complete(newest[-1])
         return self._answer(parcel, stream, result, read[0][0] if len(read) == 1 else None, events)
 
@@ -189,14 +190,15 @@ class KeyGroup(RowGroup, KeyedRunner):
     ) -> Parcel:
         """The parcel with what a stream has forwarded, of a batch with these events."""
         forwarded, ranks = stream.take_ranked()
-        turns = list(range(len(forwarded)))
+        turns, arranged = list(range(len(forwarded))), forwarded
         if self._shared and len(set(streams := list(map(stream_of, forwarded)))) > 1:
             turns.sort(key=numbered(streams).__getitem__)
+            arranged = [forwarded[turn] for turn in turns]
         made = RunResult()
         if batch is not None and events:
-            self._collect([forwarded[turn] for turn in turns], batch, events, made)
+            self._collect(arranged, batch, events, made)
         elif forwarded:
-            self._append([forwarded[turn] for turn in turns], made)
+            self._append(arranged, made)
         if made.failures:  # find out which were refused
             made, tried, turns = RunResult(), turns, []
             for turn in tried:
@@ -204,7 +206,9 @@ class KeyGroup(RowGroup, KeyedRunner):
                 self._append([forwarded[turn]], made)
                 turns += [turn] * (len(made.output) - before)
             result.failures += made.failures
-        places, ties, keys = zip(*map(ranks.__getitem__, turns), strict=True) if turns else [()] * 3
+        if arranged is not forwarded or len(turns) != len(forwarded):
+            ranks = Ranks._make([own[turn] for turn in turns] if own else [] for own in ranks)
+        places, ties, keys = ranks
         last = None if self._shared else stream.event
         return Parcel(
             parcel.supplier,
@@ -213,7 +217,7 @@ class KeyGroup(RowGroup, KeyedRunner):
             packed_places(places),
             (0, 0) if last is None else (last.seq, last.time),
             count=parcel.count if stream.aligned else 0,
-            ties=ties if any(ties) else (),
+            ties=tuple(ties) if any(ties) else (),
             suppliers=parcel.suppliers,
             turns=packed_places(turns) if self._shared else b"",
             keys=packed_places(numbered(keys)) if stream.aligned else b"",
