@@ -62,3 +62,16 @@ def test_a_stored_cut_is_repeated_and_the_merger_continues():
 
 def test_a_part_of_protocol_29_has_no_sparse_rounds():
     assert not msgspec.convert({"role": MERGER, "whole": "out", "groups": 3}, Part).sparse
+
+
+def test_what_a_lost_supplier_has_left_of_a_stored_cut_is_one_round():
+    part = Part(PARTITIONER, "out", 7, sparse=True)
+    calls = encode(EventType.of(Call), [Call(0)] * 4, "A", 0, 0)
+    round_of(first := runner_of(part), 0)
+    (second := runner_of(part)).restore(first.snapshot())
+    cuts = run(first, [calls.slice(1, 3)], 4).cuts + first.end_all().cuts
+    for seq in (1, 2):
+        assert not run(second, [calls.slice(seq, 1)], seq + 1, cuts).output
+    made = second.run([calls], RunContext([("A", (2, 4))], cuts=cuts))
+    rounds = [[(e.round, e.base) for _, e in parcels_in(batch)] for batch in made.batches]
+    assert rounds == [[((1, 3, 0), 3)] * 7, [((2, 4, 0), 8)] * 7]
