@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 
-from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.core.limits import FIRST_CREDIT_BYTES, FLOW_CREDIT_BYTES
 from activebroker.node.dataplane.flow.credit import advance, give_back
 from activebroker.node.dataplane.flow.inlet import InFlow
 from activebroker.node.dataplane.flow.window import STEPS
@@ -22,9 +22,12 @@ def return_credit(port: Port, stage: Processor) -> None:
     flows, nbytes = stage.inbox.take_consumed()
     if (meter := stage.operator.meter) is not None:
         _report_work(port, stage, meter, flows)
-    else:
+    elif flows:
+        window = stage.window if any(flow.elastic for flow in flows) else math.inf
         for flow in flows:
-            give_back(port, flow, stage.window if flow.elastic else math.inf)
+            give_back(
+                port, flow, window if flow.elastic else math.inf, stage.operator.takes_parcels
+            )
     widen(port, stage)
     if nbytes:
         advance(port, stage.inlet, nbytes)
@@ -39,10 +42,15 @@ def _report_work(
         by_time = min(stage.window, FLOW_CREDIT_BYTES)
         if not flow.elastic:
             give_back(port, flow)
-        elif (due := flow.take_credit(port.context.now, meter.window(by_time))) is not None:
+            continue
+        due = flow.take_credit(port.context.now, window := meter.window(by_time))
+        if due is None and meter.is_sparse and flow.window == FIRST_CREDIT_BYTES:
+            due = flow.widen(window), 0  # until its first report, its bytes limit all rounds
+        if due is not None:
             work = work or meter.take(stage.senders)
             batch_bytes = max(1, int(by_time) // STEPS)
-            port.tell(flow.source, CreditReturned(flow.id, flow.outlet, due[0], batch_bytes, work))
+            credit = CreditReturned(flow.id, flow.outlet, due[0], batch_bytes, work)
+            port.tell_with_parcels(flow.source, credit)
 
 
 def widen(port: Port, stage: Processor) -> None:
