@@ -26,17 +26,21 @@ LOOK = 0.05  # seconds after which a process that is suspended is looked at agai
 class _Source(Intake):
     """What an inlet has brought, and is not handed out yet."""
 
-    def __init__(self, host: Host, arrived: Callable[[], None]) -> None:
+    def __init__(self, host: Host, arrived: Callable[[], None], failed: Callable[[], None]) -> None:
         super().__init__(None)
         self.host = host
         self.rows: deque[Row] = deque()
         self.reached = 0
-        self._arrived = arrived
+        self._arrived, self._failed = arrived, failed
 
     def put(self, batch: Batch, positions: Positions | None) -> None:
         assert positions is not None
         self.rows += rows_of(batch, positions)
         self._arrived()
+
+    def fail(self, error: ActiveBrokerError) -> None:
+        """The error ends its consumer, and the other members have to get its events."""
+        self._failed()
 
     def advance(self, position: int) -> None:
         self.reached = max(self.reached, position)
@@ -135,7 +139,9 @@ class Member:
             host.request(Unsubscribe(self.machine.log, action.inlet))
             return
         if isinstance(action, Subscribe):
-            self._source = host.intakes[action.inlet] = _Source(host, self._wake)
+            self._source = host.intakes[action.inlet] = _Source(
+                host, self._wake, lambda: self.close(cleanly=False)
+            )
             host.give(InletOpened(action.inlet, logged=True))
 
         def answered(result: object = None) -> None:

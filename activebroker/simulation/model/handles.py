@@ -90,5 +90,9 @@ class Intake:
         if positions is not None:
             self.positioned.append((batch, positions))
 
+    def fail(self, error: ActiveBrokerError) -> None:
+        """Its process could not hand a batch to its consumer."""
+        self.ended, self.error = True, error
+
     def advance(self, position: int) -> None:
         """Only members of consumer groups are notified of that."""

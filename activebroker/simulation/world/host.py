@@ -380,10 +380,7 @@ class Host:
         world.costly.append(cost)
         world.note("fault", self.name, f"cannot carry out {kind}")
         if isinstance(effect, fx.Deliver) and (intake := self.intakes.pop(effect.inlet, None)):
-            intake.ended, intake.error = (
-                True,
-                edge_faults.Undelivered("Node could not deliver: planted"),
-            )
+            intake.fail(edge_faults.Undelivered("Node could not deliver: planted"))
         if isinstance(effect, fx.ChangeFilter) and effect.stage % 2:
             self.workers.spoiled.add(effect.stage)  # half of them fail where the filter is
             self.workers.carry_out(effect)

@@ -12,6 +12,7 @@ from activebroker.node.dataplane.flow.log_outlet import LogOutlet
 from activebroker.node.group_member import GroupMember
 from activebroker.simulation.actors.consumer_groups import COMMITS, MANUAL, SLOW
 from activebroker.simulation.durable.group_scenarios import GROUPS
+from activebroker.simulation.model.job import Job, Link
 from activebroker.simulation.model.scenario import LOGGED, Fault, Options, Scenario, Step
 from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.generator import draw
@@ -137,3 +138,10 @@ def test_a_seed_with_groups_is_clean(seed):
 def test_a_fault_planted_into_groups_is_found(name):
     scenario, kind = FOUND[name]
     assert found(scenario, PLANTS[name]) == kind
+
+
+@pytest.mark.slow(ci=True)
+def test_another_member_gets_the_events_that_could_not_be_delivered():
+    script = (Step(0.43, "join group"),), (Fault(0.94, "fail", 0, 16),), Job((Link("log"),))
+    outcome = run(Scenario(820000106, Options(brokers=1, sources=1, sinks=1), *script))
+    assert outcome.counts["failed Deliver"] and not outcome.violations
