@@ -92,10 +92,7 @@ class Groups:
             e for e in self._groups.values() if served(world.directory).get(e.log.name, "") is None
         ]
         if hosts := self._hosts():
-            for group in lasting:
-                members = (e for e in group.members if e.machine not in self._manual)
-                if not any(e.lives and not e.ended and e.host in hosts for e in members):
-                    self._join(hosts[0], group, 0)
+            self._fill(lasting, hosts)
             status, before = self._status(), None
             # A log may still grow, when a window above it stops waiting for a dead supplier. And
             # a slow member may only just have taken its last event.
@@ -105,6 +102,9 @@ class Groups:
                 before = _progress(status)
                 world.run_for(SETTLED)
                 calm()
+                if self._fill(lasting, hosts):  # a planted failure has waited for this delivery
+                    world.run_for(SETTLED)
+                    calm()
                 status = self._status()
             self._check(lasting, status)
             calm()
@@ -112,6 +112,15 @@ class Groups:
             if member.lives and not member.ended:
                 member.close(cleanly=True)
         calm()
+
+    def _fill(self, groups: list[Group], hosts: list[Host]) -> bool:
+        """Give a member to each group that has none. Returns whether there was such a group."""
+        before = len(self._members)
+        for group in groups:
+            members = (e for e in group.members if e.machine not in self._manual)
+            if not any(e.lives and not e.ended and e.host in hosts for e in members):
+                self._join(hosts[0], group, 0)
+        return len(self._members) > before
 
     def _status(self) -> Status:
         answers: list[Status] = []
