@@ -1,6 +1,6 @@
 """Channels as a source and a sink of Spark's own queries, by its Python Data Source API.
 
-This is the public name of `spark_datasource`. Importing it does not import pyspark.
+This is the public name of `spark.datasource`. Importing it does not import pyspark.
 """
 
 from __future__ import annotations
@@ -8,10 +8,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from activebroker.fabric.broker.fabric_key import find_key
-from activebroker.spark.jobs.executors import check
-from activebroker.spark.jvm.session import require_extra
-from activebroker.spark.jvm.versions import require_version
-from activebroker.spark_datasource.options import Endpoint
+from activebroker.spark.datasource.options import Endpoint
+from activebroker.spark_engine.jobs.executors import check
+from activebroker.spark_engine.jvm.session import require_extra
+from activebroker.spark_engine.jvm.versions import require_version
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -33,7 +33,7 @@ def register(
     """
     require_extra()
     require_version((4, 2), "The connector")
-    from activebroker.spark_datasource.format import format_of
+    from activebroker.spark.datasource.format import format_of
 
     endpoint = Endpoint(address, find_key(key, address=address))
     endpoint.connect().close()  # a mistake raises our error here, and not Spark's in a query

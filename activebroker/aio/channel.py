@@ -43,7 +43,7 @@ from activebroker.node.group_member import EVERY
 from activebroker.protocol.specs import Ordering
 from activebroker.runtime import WhenSlow
 from activebroker.runtime.consume.backlog import OnGap
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 from predicate_extract import Extraction, Predicate
 
 

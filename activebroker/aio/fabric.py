@@ -22,7 +22,7 @@ from activebroker.fabric.type_hints import Record
 from activebroker.protocol.specs import Ordering
 from activebroker.runtime import WhenSlow
 from activebroker.runtime.consume.backlog import OnGap
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 from predicate_extract import Predicate
 
 P = ParamSpec("P")

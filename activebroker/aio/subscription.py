@@ -19,7 +19,7 @@ from activebroker.fabric.actor_place import ActorPlace
 from activebroker.fabric.failure_log import FailureLog
 from activebroker.fabric.subscription import Batches, NamedSubscription
 from activebroker.runtime import Gap
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 log = logging.getLogger(__name__)
 

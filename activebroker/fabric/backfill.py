@@ -35,7 +35,7 @@ from activebroker.fabric.broker.spark_brokers import SparkPlaces, Tasks
 from activebroker.filters.partitioned.part import MERGER
 from activebroker.protocol.requests import AwaitPassed, FindLog, ReportStatus
 from activebroker.protocol.specs import LOG
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 log = logging.getLogger(__name__)
 LOOK = 0.2  # seconds between two looks at the replays

@@ -63,7 +63,7 @@ from activebroker.protocol.requests import (
     Derive,
 )
 from activebroker.protocol.specs import LogSpec, Ordering
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 from predicate_extract import Extraction
 
 if TYPE_CHECKING:

@@ -49,7 +49,7 @@ from activebroker.protocol.members import Revoke
 from activebroker.protocol.requests import FinalizeUpgrade, OpenChannel, TellStory
 from activebroker.protocol.specs import CAUSAL, DIRECT, Ordering
 from activebroker.routing.policies import AUTO, check_policy
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 from activebroker.spool.options import Spool
 from activebroker.workers import policy as grants
 from derivation.balance import Balance, Policy

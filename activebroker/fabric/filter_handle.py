@@ -22,7 +22,7 @@ from activebroker.filters.shipping.lineage import Fields
 from activebroker.filters.shipping.next_version import Migrate
 from activebroker.filters.state_views import NO_KEY
 from activebroker.protocol.requests import StartReplay
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 from predicate_extract import Extraction
 
 

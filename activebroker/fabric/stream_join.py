@@ -18,7 +18,7 @@ from activebroker.fabric.session.membership import Membership
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import RepeatedParent
 from activebroker.filters.shipping.lineage import Fields
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 
 class _Channel(Protocol):

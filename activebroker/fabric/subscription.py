@@ -23,7 +23,7 @@ from activebroker.protocol.requests import Unsubscribe
 from activebroker.runtime import EventQueue, turn
 from activebroker.runtime.consume.backlog import Gap
 from activebroker.runtime.consume.group_queue import GroupQueue
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 log = logging.getLogger(__name__)
 TURN = 64  # events that woken coroutines take together before others of their loop get a turn

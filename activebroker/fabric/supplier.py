@@ -25,7 +25,7 @@ from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.shutdown import Publisher, time_left
 from activebroker.protocol.requests import CloseSupplier, Distribute, Offload
 from activebroker.runtime import PublishBuffer
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 log = logging.getLogger(__name__)
 

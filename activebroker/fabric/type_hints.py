@@ -14,7 +14,7 @@ from activebroker.fabric.requests.since import Since, Until
 from activebroker.filters import FIFOFilter
 from activebroker.filters.call_options import CallOptions
 from activebroker.filters.needs import Needs
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 from predicate_extract import Predicate
 
 In = TypeVar("In", contravariant=True)

@@ -13,12 +13,12 @@ if TYPE_CHECKING:
     from activebroker.spark.dataframe.lifted import Vector
     from activebroker.spark.dataframe.transpile import transpile_udfs
     from activebroker.spark.dataframe.udf import udf
-    from activebroker.spark.jobs.place import SparkPlace
-    from activebroker.spark.jobs.runner import SparkRunner
-    from activebroker.spark.jvm.java import java_home
-    from activebroker.spark.jvm.session import session, stop
     from activebroker.spark.pipeline.each import apply_each
-    from activebroker.spark_pipelines.run import Frames, run
+    from activebroker.spark.pipeline_job import Frames, run
+    from activebroker.spark_engine.jobs.place import SparkPlace
+    from activebroker.spark_engine.jobs.runner import SparkRunner
+    from activebroker.spark_engine.jvm.java import java_home
+    from activebroker.spark_engine.jvm.session import session, stop
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
@@ -26,13 +26,13 @@ else:
             "dataframe.apply": "apply",
             "dataframe.transpile": "transpile_udfs",
             "dataframe.udf": "udf",
-            "jobs.place": "SparkPlace",
-            "jobs.runner": "SparkRunner",
-            "jvm.java": "java_home",
-            "jvm.session": "session stop",
+            ".spark_engine.jobs.place": "SparkPlace",
+            ".spark_engine.jobs.runner": "SparkRunner",
+            ".spark_engine.jvm.java": "java_home",
+            ".spark_engine.jvm.session": "session stop",
             "dataframe.lifted": "Vector",
             "pipeline.each": "apply_each",
-            ".spark_pipelines.run": "Frames run",
+            "pipeline_job": "Frames run",
         },
     )
 

@@ -37,7 +37,7 @@ pytestmark = pytest.mark.skipif(UV is None, reason="no uv on PATH")
 # What an extra brings, tried by something that uses it.
 USES = {
     "ray": "from ray_deploy import RayFabric; import ray_deploy.host",
-    "spark": "from activebroker.spark.jvm.session import require; require()",
+    "spark": "from activebroker.spark_engine.jvm.session import require; require()",
     "demo": "from activebroker.cli.demo import flights, scenario; flights.data_file()",
     "simulation": "from activebroker.cli import app; app('simulate 3pd --seed 1'.split())",
     "sql": "from predicate_extract.backends.sql import to_sql",

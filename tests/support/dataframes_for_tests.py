@@ -9,8 +9,8 @@ from importlib.metadata import version
 import pyarrow as pa
 import pytest
 
-from activebroker.spark.jobs.columns import arrow_of
-from activebroker.spark.jvm.versions import installed
+from activebroker.spark_engine.jobs.columns import arrow_of
+from activebroker.spark_engine.jvm.versions import installed
 
 # Warnings are errors, but for those that an older PySpark causes by itself.
 _WARNINGS = ("ignore:.*distutils:DeprecationWarning", "ignore:unclosed <socket:ResourceWarning")

@@ -133,7 +133,7 @@ class _Run:
         started: Future[None] | None = None
         if self._on_spark:
             from activebroker import spark
-            from activebroker.spark.jvm.java import quiet_java_home
+            from activebroker.spark_engine.jvm.java import quiet_java_home
 
             stack.enter_context(environment(JAVA_HOME=str(quiet_java_home())))
             # Beside the rest: most of both is waiting.

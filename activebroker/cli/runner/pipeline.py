@@ -111,13 +111,13 @@ def run_pipeline(
 def run_on_spark(pipeline: Any, target: str, reporter: Reporter) -> int:
     """Returns the exit code."""
     from activebroker import spark
-    from activebroker.spark.jobs.job import reason
+    from activebroker.spark_engine.jobs.job import reason
 
     spark.session()
     from py4j.protocol import Py4JJavaError
     from pyspark.errors import PySparkException
 
-    logging.getLogger("activebroker.spark_pipelines.run").setLevel(logging.INFO)
+    logging.getLogger("activebroker.spark.pipeline_job").setLevel(logging.INFO)
     try:
         frames = spark.run(reporting_errors(pipeline, target), sinks=True)
     except (PySparkException, Py4JJavaError) as error:

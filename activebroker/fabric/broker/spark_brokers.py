@@ -31,11 +31,11 @@ from activebroker.fabric.broker.startup import serve, step_down
 from activebroker.fabric.shutdown import time_left
 from activebroker.protocol.requests import Dismiss
 from activebroker.runtime.threads.stage_threads import IN_THREADS
-from activebroker.spark.jobs.executors import check
-from activebroker.spark.jobs.job import reason
-from activebroker.spark.jobs.place import SparkPlace
-from activebroker.spark.jvm.gateway import await_end, ended, is_alive, is_remote
-from activebroker.spark.jvm.session import session
+from activebroker.spark_engine.jobs.executors import check
+from activebroker.spark_engine.jobs.job import reason
+from activebroker.spark_engine.jobs.place import SparkPlace
+from activebroker.spark_engine.jvm.gateway import await_end, ended, is_alive, is_remote
+from activebroker.spark_engine.jvm.session import session
 
 if TYPE_CHECKING:
     from pyspark import Broadcast, SparkContext

@@ -63,7 +63,9 @@ from activebroker.runtime import (
     python_runner,
     warm_up,
 )
-from activebroker.spark import SparkRunner  # not when used: Spark has to end after fabrics
+
+# Not when it is used: Spark has to end after fabrics.
+from activebroker.spark_engine.jobs.runner import SparkRunner
 from activebroker.storage import DataDirectory
 from activebroker.transport import (
     Claim,

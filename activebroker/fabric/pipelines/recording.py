@@ -46,7 +46,7 @@ from activebroker.protocol.requests import Derive, ReadPipeline
 from activebroker.protocol.sources import Readers
 from activebroker.protocol.specs import BY_SUPPLIER, DIRECT, Ordering
 from activebroker.runtime.connectors import factory
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 UNNAMED = "unnamed step "  # and a number, until the step is matched with the last revision
 _OF_CHANNELS = {"derive", "derive_each", "map", "flat_map", "map_batches", "table", "log"}

@@ -25,7 +25,7 @@ from activebroker.filters.tables.table import joined_tables
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import Partitioning
 from activebroker.protocol.versions import ADDITIONS
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 from predicate_extract import Extraction
 
 log = logging.getLogger(__name__)

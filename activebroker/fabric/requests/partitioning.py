@@ -9,7 +9,7 @@ from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.directory.model.parts import FIXED_PLACES
 from activebroker.fabric.actor_place import ActorPlace, pool_for
 from activebroker.protocol.specs import Partitioning
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 KEY_GROUPS = 12  # at least, by default: 1, 2, 3, 4 and 6 brokers get equal shares
 

@@ -24,7 +24,7 @@ from activebroker.matching import EVERYTHING
 from activebroker.node.program import LOOK_UP
 from activebroker.protocol.requests import SwitchChannel
 from activebroker.runtime import EventQueue
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 # After other errors the directory may still carry the switch out.
 REFUSALS = (SwitchFailed, InvalidSubscription, Closed, UnknownChannel)

@@ -82,7 +82,7 @@ from activebroker.protocol.versions import PROTOCOL_VERSION
 from activebroker.runtime import EventQueue, PublishBuffer, Runtime, Succession
 from activebroker.runtime.consume.group_queue import GroupQueue
 from activebroker.runtime.group_members import Members
-from activebroker.spark import SparkPlace
+from activebroker.spark_engine.jobs.place import SparkPlace
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

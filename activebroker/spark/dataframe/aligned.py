@@ -41,8 +41,8 @@ from activebroker.spark.dataframe.frame import (
 from activebroker.spark.dataframe.keyed import PART, Rows, dividing, in_query
 from activebroker.spark.dataframe.keyed_streams import LAST, SEQ, SUPPLIER
 from activebroker.spark.dataframe.streams import Task
-from activebroker.spark.jobs import executors
-from activebroker.spark.jobs.columns import arrow_of
+from activebroker.spark_engine.jobs import executors
+from activebroker.spark_engine.jobs.columns import arrow_of
 from predicate_extract.backends.truth import Unfaithful
 
 if TYPE_CHECKING:

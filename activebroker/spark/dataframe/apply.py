@@ -49,10 +49,10 @@ from activebroker.spark.dataframe.keyed import apply_keyed
 from activebroker.spark.dataframe.lifted import CHANGED_VARIANT, changing, lowered, plain
 from activebroker.spark.dataframe.native_transforms import is_file_scan, transformed
 from activebroker.spark.dataframe.streams import KEY, Task, skips
-from activebroker.spark.jobs.columns import arrow_of
-from activebroker.spark.jobs.executors import check
-from activebroker.spark.jvm.session import require_extra
-from activebroker.spark.jvm.versions import column_udf
+from activebroker.spark_engine.jobs.columns import arrow_of
+from activebroker.spark_engine.jobs.executors import check
+from activebroker.spark_engine.jvm.session import require_extra
+from activebroker.spark_engine.jvm.versions import column_udf
 from activebroker.windows import Aggregate
 from predicate_extract import TRUE, Extraction, Predicate
 from predicate_extract.backends.truth import Unfaithful

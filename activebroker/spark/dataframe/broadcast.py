@@ -10,7 +10,7 @@ from activebroker.filters import Envelope
 from activebroker.filters.tables.binding import Lookups
 from activebroker.filters.tables.store import Pin
 from activebroker.filters.tables.table import present_pins
-from activebroker.spark.jvm.gateway import is_remote
+from activebroker.spark_engine.jvm.gateway import is_remote
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

@@ -21,7 +21,7 @@ from activebroker.events.columns.generic import annotation_name, kind_of
 from activebroker.events.columns.records import Record
 from activebroker.events.paths import FieldPath, path_of
 from activebroker.spark.dataframe.lifted import arrow_field, is_lifted, lifted, plain, with_vectors
-from activebroker.spark.jobs.columns import readable
+from activebroker.spark_engine.jobs.columns import readable
 from predicate_extract.algebra.schema import family, is_plain_column
 
 if TYPE_CHECKING:

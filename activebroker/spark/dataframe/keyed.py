@@ -52,8 +52,8 @@ from activebroker.spark.dataframe.keyed_streams import (
 )
 from activebroker.spark.dataframe.operators import with_state
 from activebroker.spark.dataframe.streams import Task
-from activebroker.spark.jobs.columns import arrow_of
-from activebroker.spark.jvm.versions import takes_groups_of_rows
+from activebroker.spark_engine.jobs.columns import arrow_of
+from activebroker.spark_engine.jvm.versions import takes_groups_of_rows
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame

@@ -11,8 +11,8 @@ import pyarrow as pa
 
 from activebroker.events import EventType
 from activebroker.events.columns.generic import kind_of
-from activebroker.spark.jobs.columns import arrow_of
-from activebroker.spark.jvm.versions import installed
+from activebroker.spark_engine.jobs.columns import arrow_of
+from activebroker.spark_engine.jvm.versions import installed
 
 if TYPE_CHECKING:
     from pyspark.sql import Column

@@ -14,8 +14,8 @@ import pyarrow as pa
 from activebroker.filters.shipping.expressions import unpacked
 from activebroker.spark.dataframe.frame import as_field
 from activebroker.spark.dataframe.streams import Task
-from activebroker.spark.jobs.columns import arrow_of, readable
-from activebroker.spark.jvm.gateway import is_remote
+from activebroker.spark_engine.jobs.columns import arrow_of, readable
+from activebroker.spark_engine.jvm.gateway import is_remote
 from predicate_extract.backends.truth import Unfaithful
 
 if TYPE_CHECKING:

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 
 from activebroker.core.errors import InvalidArgument
 from activebroker.spark.dataframe.frame import column
-from activebroker.spark.jvm.gateway import is_remote
-from activebroker.spark.jvm.versions import require_version
+from activebroker.spark_engine.jvm.gateway import is_remote
+from activebroker.spark_engine.jvm.versions import require_version
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession

@@ -47,7 +47,7 @@ from activebroker.spark.dataframe.conversions import (
     would_change,
 )
 from activebroker.spark.dataframe.frame import SKIP, Path, is_missing, literal, missing_in, refusal
-from activebroker.spark.jobs.columns import readable, reshape
+from activebroker.spark_engine.jobs.columns import readable, reshape
 from predicate_extract.algebra import projection
 
 log = logging.getLogger(__name__)

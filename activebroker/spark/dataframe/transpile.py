@@ -19,7 +19,7 @@ import pyarrow as pa
 
 import predicate_extract
 from activebroker.core.errors import MissingExtra
-from activebroker.spark.jvm.session import require_extra
+from activebroker.spark_engine.jvm.session import require_extra
 from predicate_extract import Call, Compare, Const, Field, In, Predicate, Term
 from predicate_extract.algebra.constants import Plain
 

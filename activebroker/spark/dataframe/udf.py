@@ -19,11 +19,11 @@ from activebroker.spark.dataframe.frame import check_columns, schema_of
 from activebroker.spark.dataframe.header import HeaderUse
 from activebroker.spark.dataframe.lifted import arrow_field, is_lifted, plain
 from activebroker.spark.dataframe.streams import KEY, Streams, Task, alone, skips
-from activebroker.spark.jobs.columns import arrow_of
-from activebroker.spark.jobs.executors import check
-from activebroker.spark.jvm.gateway import find
-from activebroker.spark.jvm.session import require_extra
-from activebroker.spark.jvm.versions import ARROW, Columns, column_udf, require_version
+from activebroker.spark_engine.jobs.columns import arrow_of
+from activebroker.spark_engine.jobs.executors import check
+from activebroker.spark_engine.jvm.gateway import find
+from activebroker.spark_engine.jvm.session import require_extra
+from activebroker.spark_engine.jvm.versions import ARROW, Columns, column_udf, require_version
 from predicate_extract.algebra import projection
 
 if TYPE_CHECKING:

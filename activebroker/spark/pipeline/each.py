@@ -13,11 +13,11 @@ from activebroker.filters.shipping.each import pack_each
 from activebroker.spark.dataframe.broadcast import broadcast_tables
 from activebroker.spark.dataframe.frame import Frame
 from activebroker.spark.dataframe.streams import KEY, skips
-from activebroker.spark.jvm.session import require_extra
 from activebroker.spark.pipeline.losses import Losses
 from activebroker.spark.pipeline.plan import Plan, Rows
 from activebroker.spark.pipeline.rows import TEXT
 from activebroker.spark.pipeline.steps import Step
+from activebroker.spark_engine.jvm.session import require_extra
 
 if TYPE_CHECKING:
     from pyspark.accumulators import Accumulator

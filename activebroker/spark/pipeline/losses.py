@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from activebroker.core.errors import shortened
-from activebroker.spark.jvm.gateway import is_remote
+from activebroker.spark_engine.jvm.gateway import is_remote
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession

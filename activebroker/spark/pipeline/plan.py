@@ -36,12 +36,12 @@ from activebroker.spark.dataframe.frame import (
 from activebroker.spark.dataframe.lifted import presented
 from activebroker.spark.dataframe.operators import with_state
 from activebroker.spark.dataframe.streams import KEY
-from activebroker.spark.jobs import executors
-from activebroker.spark.jobs.columns import arrow_of
 from activebroker.spark.pipeline.buckets import AT, BUCKET
 from activebroker.spark.pipeline.chain import FAILURE, PACKED, Chain, Link, order_of
 from activebroker.spark.pipeline.rows import HEADER, SEQ, SUPPLIER, TEXT, TIME, names_of
 from activebroker.spark.pipeline.steps import Step, check_type
+from activebroker.spark_engine.jobs import executors
+from activebroker.spark_engine.jobs.columns import arrow_of
 from predicate_extract.backends.truth import Unfaithful
 
 if TYPE_CHECKING:

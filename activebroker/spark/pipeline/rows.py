@@ -23,7 +23,7 @@ from activebroker.events.batch import int_column
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.filters import Failure
 from activebroker.spark.dataframe.streams import alone, runs
-from activebroker.spark.jobs.columns import reshape
+from activebroker.spark_engine.jobs.columns import reshape
 from predicate_extract.algebra import projection
 
 SUPPLIER, TIME, SEQ, TIE = "$supplier", "$time", "$seq", "$tie"

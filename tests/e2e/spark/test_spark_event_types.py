@@ -15,7 +15,7 @@ from activebroker.core.errors import EventRefused, EventTypeError
 from activebroker.events import EventType, encode, from_table
 from activebroker.filters import FilterSpec, analyse, pack, unpack
 from activebroker.spark import SparkRunner, apply, udf
-from activebroker.spark.jobs.columns import readable, reshape
+from activebroker.spark_engine.jobs.columns import readable, reshape
 
 pytestmark = [
     pytest.mark.spark,

@@ -12,7 +12,7 @@ import pytest
 
 from activebroker.core.errors import JavaNotFound
 from activebroker.spark import java_home
-from activebroker.spark.jvm import java
+from activebroker.spark_engine.jvm import java
 
 pytestmark = [pytest.mark.spark, pytest.mark.timeout(300)]  # slow on a busy machine
 

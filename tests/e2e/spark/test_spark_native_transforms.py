@@ -17,7 +17,7 @@ import activebroker as ab
 from activebroker.events import EventType, encode
 from activebroker.filters import FilterSpec, analyse
 from activebroker.spark import apply
-from activebroker.spark.jobs.columns import readable
+from activebroker.spark_engine.jobs.columns import readable
 from activebroker.windows import Aggregate, Sum, Tumbling
 from predicate_extract.backends.sql.outputs import select
 from predicate_extract.backends.truth import Unfaithful

@@ -18,7 +18,7 @@ from activebroker.core.errors import EventRefused, EventTypeError, InvalidFilter
 from activebroker.events import Event, Zone
 from activebroker.filters import FIFOFilter
 from activebroker.spark import apply, udf
-from activebroker.spark.jvm.versions import installed
+from activebroker.spark_engine.jvm.versions import installed
 
 pytestmark = [pytest.mark.slow, pytest.mark.spark, pytest.mark.timeout(300)]
 

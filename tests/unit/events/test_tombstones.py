@@ -15,7 +15,7 @@ from activebroker.events.positioned import PositionedBatch
 from activebroker.events.slices import merged, pieces, take_each
 from activebroker.events.versions import as_version
 from activebroker.log.runs import joined
-from activebroker.spark.jobs.rows import Layout
+from activebroker.spark_engine.jobs.rows import Layout
 
 
 @dataclass(frozen=True)

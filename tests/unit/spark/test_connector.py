@@ -30,7 +30,7 @@ from activebroker.core.reuse import Reused
 from activebroker.fabric import serve
 from activebroker.log import copy_log
 from activebroker.log.reuse import mark_reused
-from activebroker.spark_datasource.options import Endpoint
+from activebroker.spark.datasource.options import Endpoint
 
 KEY = ab.generate_key()
 
@@ -55,7 +55,7 @@ class Scene:
         return channel
 
     def source(self, **options: object) -> Any:
-        from activebroker.spark_datasource.format import format_of
+        from activebroker.spark.datasource.format import format_of
 
         format = format_of(Endpoint(self.fabric.address, KEY), "activebroker")
         return format({name.lower(): str(value) for name, value in options.items()})
@@ -85,7 +85,7 @@ def publish(channel: ab.Channel, *contents: object) -> None:
 
 @pytest.mark.slow(ci=True)
 def test_a_field_of_every_kind_goes_to_spark_and_back(scene: Scene) -> None:
-    from activebroker.spark_datasource.writers import Rows
+    from activebroker.spark.datasource.writers import Rows
 
     random = Random(1)
     there, back = scene.logged("there", Thing), scene.logged("back", Thing)

@@ -11,8 +11,8 @@ from test_connector_class_versions import ROME, New, Old
 
 from activebroker.core.errors import AccessDenied, LogUnavailable
 from activebroker.io.stores.folder import FolderStore
-from activebroker.spark_datasource import store_reader
-from activebroker.spark_datasource.options import Endpoint
+from activebroker.spark.datasource import store_reader
+from activebroker.spark.datasource.options import Endpoint
 
 
 @pytest.fixture
@@ -96,7 +96,7 @@ def test_a_task_without_access_names_the_remedy(stored, tmp_path):
 
 
 def test_a_member_keeps_to_its_roles_and_its_right(stored):
-    from activebroker.spark_datasource.format import format_of
+    from activebroker.spark.datasource.format import format_of
 
     def read(**invitation):
         endpoint = Endpoint(stored.fabric.address, stored.fabric.invite(**invitation))

@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from activebroker.events import ANY, Batch, EventType, Shape, encode
-from activebroker.spark.jobs.columns import carried, readable, reshape
-from activebroker.spark.jobs.rows import Layout
+from activebroker.spark_engine.jobs.columns import carried, readable, reshape
+from activebroker.spark_engine.jobs.rows import Layout
 
 NUMBERS = [
     pa.uint8(),

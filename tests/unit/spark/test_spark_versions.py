@@ -8,7 +8,7 @@ import activebroker as ab
 from activebroker.connector import register
 from activebroker.core.errors import ActiveBrokerError, JavaNotFound, SparkUnavailable
 from activebroker.spark import java_home, udf
-from activebroker.spark.jobs import executors
+from activebroker.spark_engine.jobs import executors
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@ from activebroker.core.errors import (
     SparkUnavailable,
     with_extra,
 )
-from activebroker.spark.jvm.gateway import (
+from activebroker.spark_engine.jvm.gateway import (
     await_end,
     end_java,
     ended,
@@ -29,8 +29,8 @@ from activebroker.spark.jvm.gateway import (
     is_remote,
     keep_quiet,
 )
-from activebroker.spark.jvm.java import java_home
-from activebroker.spark.jvm.versions import OLDEST, require_version, settings_of
+from activebroker.spark_engine.jvm.java import java_home
+from activebroker.spark_engine.jvm.versions import OLDEST, require_version, settings_of
 
 if TYPE_CHECKING:
     from pyspark import SparkContext

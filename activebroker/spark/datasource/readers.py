@@ -42,9 +42,9 @@ from activebroker.fabric import Channel
 from activebroker.fabric.requests.since import predicate_of
 from activebroker.protocol.specs import LogInfo
 from activebroker.runtime.consume.backlog import Gap, warn_of
-from activebroker.spark.jobs.columns import readable, reshape
-from activebroker.spark_datasource.options import Endpoint, ReadOptions
-from activebroker.spark_datasource.store_reader import stored_batches
+from activebroker.spark.datasource.options import Endpoint, ReadOptions
+from activebroker.spark.datasource.store_reader import stored_batches
+from activebroker.spark_engine.jobs.columns import readable, reshape
 
 Offset = dict[str, int]
 VERSION = 1  # of offsets; those without one have a position only

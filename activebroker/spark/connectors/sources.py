@@ -1,29 +1,26 @@
-"""The sources, sinks and logs of a pipeline in Spark's tasks.
+"""Reads the sources and logs of a pipeline.
 
-A task runs our own connector in an embedded fabric, so files are read and written as on a broker.
+A task runs our own connector in an embedded fabric, so files are read as on a broker.
 Parquet files that have the columns of their channel are left to Spark's scan.
 """
 
 from __future__ import annotations
 
 import json
-import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from itertools import chain, pairwise
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import numpy as np
 import pyarrow as pa
-from msgspec import structs
 
 from activebroker.core.errors import (
     ActiveBrokerError,
-    ConnectorFailed,
     GapDetected,
     InvalidArgument,
 )
@@ -32,21 +29,21 @@ from activebroker.events.batch import int_column
 from activebroker.events.columns.generic import kind_of
 from activebroker.fabric import Channel, Fabric
 from activebroker.filters import Failure
-from activebroker.filters.pickling.pickler import dumps, loads
+from activebroker.filters.pickling.pickler import dumps
 from activebroker.io import Url
 from activebroker.io.files.listing import Listing, order
-from activebroker.io.schemes import sink_at, source_at
+from activebroker.io.schemes import source_at
 from activebroker.io.stores import store_at
 from activebroker.io.url import FILE
 from activebroker.log import Reader as LogReader
 from activebroker.log.objects.segments import StoredSegments
 from activebroker.protocol.specs import LogSpec
+from activebroker.spark.connectors.base import TaskConnector, absolute, located
 from activebroker.spark.dataframe.frame import Frame, quoted, schema_of
-from activebroker.spark.dataframe.streams import alone
-from activebroker.spark.jobs import executors
 from activebroker.spark.pipeline.chain import FAILURE
 from activebroker.spark.pipeline.plan import Rows, row_schema
-from activebroker.spark.pipeline.rows import SEQ, SUPPLIER, TIE, TIME, Reader, Writer, names_of
+from activebroker.spark.pipeline.rows import SEQ, SUPPLIER, Writer
+from activebroker.spark_engine.jobs import executors
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -54,37 +51,11 @@ if TYPE_CHECKING:
 SCHEMES = FILE, "s3", "gs", "az"  # whose sources end
 FILE_ROWS = 2**36  # `$seq` counts each file from a multiple of this
 LEAST_EVENTS = 100_000  # of a log, for a task of their own
-PATIENCE = 600.0  # seconds for which a sink may take nothing
 PIECE = 8  # files that one task reads at least, where there are many
 
 
-def absolute(url: Url) -> Url:
-    """An executor has another working directory."""
-    if url.scheme != FILE:
-        return url
-    folder = "/" * url.path.endswith("/")
-    return replace(url, path=os.path.abspath(os.path.expanduser(url.path)) + folder)  # noqa: PTH100, PTH111
-
-
 @dataclass(frozen=True)
-class _Typed:
-    """`code` is the pickled class of a channel's events."""
-
-    channel: str
-    code: bytes
-    lost: Any
-
-    @property
-    def type(self) -> EventType:
-        return EventType.of(loads(self.code))
-
-    def note(self, count: int, first: Sequence[Failure]) -> None:
-        if count and self.lost is not None:
-            self.lost.add({self.channel: (count, first[0].error if first else "")})
-
-
-@dataclass(frozen=True)
-class Sources(_Typed):
+class Sources(TaskConnector):
     """`parts` are files, or whole URLs, each with the name of its source."""
 
     parts: tuple[tuple[str, Url], ...]
@@ -192,7 +163,7 @@ class Sources(_Typed):
 
 
 @dataclass(frozen=True)
-class StoredLog(_Typed):
+class StoredLog(TaskConnector):
     """The events that a log has when the plan is made."""
 
     spec: LogSpec
@@ -231,67 +202,12 @@ class StoredLog(_Typed):
                             at += count
 
 
-@dataclass(frozen=True)
-class Output(_Typed):
-    """A sink, or a log. One task writes it, in the order of its channel."""
-
-    name: str
-    target: Url | LogSpec
-
-    def write(self, rows: Rows) -> int:
-        """Returns how many rows were written."""
-        df = rows.df.repartition(1).sortWithinPartitions(*map(quoted, (TIME, SEQ, TIE)))
-        # Spark calls no function for a partition without rows.
-        written = df.mapInArrow(self._write, "written long").collect()
-        return int(written[0][0] if written else next(self._write(iter(())))[0][0].as_py())
-
-    def _write(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        from pyspark import TaskContext
-
-        if (task := TaskContext.get()) is not None and task.attemptNumber():
-            text = f"The task that wrote {self.name!r} has failed: its output may be incomplete."
-            raise alone(ConnectorFailed(f"{text} Remove that, and run the pipeline again."))
-        type, count = self.type, 0
-        reader = Reader(self.channel, type, names_of(type), True, lambda e: self.note(1, [e]))
-        first = next(batches, None)  # all steps above have run by now
-        with Fabric(["log"] if isinstance(self.target, LogSpec) else []) as fabric:
-            channel: Channel = fabric.channel(self.channel, type.cls)
-            sink = None
-            if isinstance(self.target, LogSpec):
-                spec = self.target
-                sizes = {n: getattr(spec, n) for n in ("segment_bytes", "compression")}
-                channel.log(spec.path, at="log", **sizes)
-            else:
-                sink = channel.add_sink(sink_at(self.target), name=self.name)
-            suppliers: dict[str, Any] = {}
-            for rows in () if first is None else chain([first], batches):
-                for batch in reader.batches(rows):
-                    name = "spark" if sink else batch.supplier
-                    if name not in suppliers:
-                        suppliers[name] = channel.supplier(name)
-                    count += suppliers[name].publish_batch(batch, timeout=PATIENCE)
-            for each in suppliers.values():
-                each.flush(PATIENCE, acknowledged=sink is None)
-            errors = None if sink is None else sink.errors
-            channel.close()
-            if sink is not None and errors is not None:
-                sink.wait()
-                failed = errors.counts()["failed"]
-                replace(self, channel=self.name).note(failed, list(errors)[:1])
-                count -= failed
-        yield pa.RecordBatch.from_pydict({"written": [count]})
-
-
 def _close_after(source: Any, channel: Any, errors: Any) -> tuple[int, list[Failure]]:
     try:
         source.wait()
         return errors.counts()["failed"], list(errors)
     finally:
         channel.close()
-
-
-def located(spec: LogSpec) -> LogSpec:
-    return spec if spec.in_store else structs.replace(spec, path=str(Path(spec.path).absolute()))
 
 
 def _log_reader(spec: LogSpec, type: EventType, position: int | None) -> LogReader:

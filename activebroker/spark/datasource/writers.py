@@ -22,8 +22,8 @@ from pyspark.sql.datasource import (
     WriterCommitMessage,
 )
 
-from activebroker.spark_datasource.options import Endpoint, WriteOptions, freeze_once
-from activebroker.spark_datasource.readers import HEADER
+from activebroker.spark.datasource.options import Endpoint, WriteOptions, freeze_once
+from activebroker.spark.datasource.readers import HEADER
 
 
 @dataclass

@@ -6,9 +6,9 @@ from pyspark.sql.datasource import DataSource
 from pyspark.sql.types import StructType
 
 from activebroker.core.errors import InvalidOption
-from activebroker.spark_datasource.options import Endpoint, ReadOptions, WriteOptions
-from activebroker.spark_datasource.readers import BatchReader, StreamReader, schema_of
-from activebroker.spark_datasource.writers import BatchWriter, StreamWriter
+from activebroker.spark.datasource.options import Endpoint, ReadOptions, WriteOptions
+from activebroker.spark.datasource.readers import BatchReader, StreamReader, schema_of
+from activebroker.spark.datasource.writers import BatchWriter, StreamWriter
 
 
 def format_of(endpoint: Endpoint, name: str) -> type[DataSource]:

@@ -16,7 +16,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from activebroker.core.errors import JavaNotFound, with_extra
-from activebroker.spark.jvm.versions import installed
+from activebroker.spark_engine.jvm.versions import installed
 
 OLDEST = 17
 

@@ -15,7 +15,7 @@ from activebroker.log.objects.segments import StoredSegments
 from activebroker.matching import Interest
 from activebroker.matching.assumptions import undecided
 from activebroker.matching.selection import rows_for
-from activebroker.spark_datasource.options import ReadOptions, freeze_once
+from activebroker.spark.datasource.options import ReadOptions, freeze_once
 
 PAUSE = 0.5  # seconds between attempts
 

@@ -27,7 +27,7 @@ from activebroker.filters.event_time.progress import progress
 from activebroker.filters.event_time.timescale import Time
 from activebroker.filters.tables.binding import Lookups
 from activebroker.filters.tables.store import Pin
-from activebroker.spark.jobs.rows import Layout
+from activebroker.spark_engine.jobs.rows import Layout
 
 
 class Forwarded(msgspec.Struct, frozen=True, tag=True):

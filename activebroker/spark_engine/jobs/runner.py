@@ -34,8 +34,8 @@ from activebroker.filters.shipping.partitioning import remembers
 from activebroker.filters.state.format import STORED
 from activebroker.filters.tables.binding import bound_pins
 from activebroker.matching import Interest
-from activebroker.spark.jobs.executors import check
-from activebroker.spark.jobs.job import (
+from activebroker.spark_engine.jobs.executors import check
+from activebroker.spark_engine.jobs.job import (
     RESULT,
     Forwarded,
     Job,
@@ -47,10 +47,10 @@ from activebroker.spark.jobs.job import (
     Stopped,
     reason,
 )
-from activebroker.spark.jobs.rows import TASK, Layout
-from activebroker.spark.jvm.gateway import ended, is_alive, is_remote
-from activebroker.spark.jvm.session import require, session
-from activebroker.spark.jvm.versions import ARROW, require_version
+from activebroker.spark_engine.jobs.rows import TASK, Layout
+from activebroker.spark_engine.jvm.gateway import ended, is_alive, is_remote
+from activebroker.spark_engine.jvm.session import require, session
+from activebroker.spark_engine.jvm.versions import ARROW, require_version
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, SparkSession

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from activebroker.events import Batch, EventType
 from activebroker.events.batch import Mask
-from activebroker.spark.jobs.columns import carried, reshape
+from activebroker.spark_engine.jobs.columns import carried, reshape
 
 ROW = "$row"  # the row's number in the micro-batch, from which order and batch are found again
 TASK = "$task"  # which of the job's tasks must have the row, where that matters

@@ -19,22 +19,21 @@ from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
+from activebroker.spark.connectors.base import absolute, located
+from activebroker.spark.connectors.sinks import Output
+from activebroker.spark.connectors.sources import (
+    SCHEMES,
+    Sources,
+    StoredLog,
+)
 from activebroker.spark.dataframe.broadcast import Shipped, shipped
 from activebroker.spark.dataframe.frame import quoted
-from activebroker.spark.jvm.gateway import is_remote
-from activebroker.spark.jvm.session import require_extra, session
 from activebroker.spark.pipeline import losses
 from activebroker.spark.pipeline.plan import Plan, Rows
 from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, names_of
 from activebroker.spark.pipeline.steps import ON_A_FABRIC, Step, check_type, refuse
-from activebroker.spark_pipelines.connectors import (
-    SCHEMES,
-    Output,
-    Sources,
-    StoredLog,
-    absolute,
-    located,
-)
+from activebroker.spark_engine.jvm.gateway import is_remote
+from activebroker.spark_engine.jvm.session import require_extra, session
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame, SparkSession

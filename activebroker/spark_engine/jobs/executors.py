@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from activebroker.core.errors import SparkUnavailable
-from activebroker.spark.jobs.job import reason
-from activebroker.spark.jvm.gateway import is_remote
+from activebroker.spark_engine.jobs.job import reason
+from activebroker.spark_engine.jvm.gateway import is_remote
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -61,8 +61,8 @@ def _probe() -> Callable[[int], str]:
         from importlib import import_module
 
         try:
-            for name in ("jobs.job", "dataframe.streams", "dataframe.keyed_streams"):
-                import_module(f"activebroker.spark.{name}")
+            for name in ("spark_engine.jobs.job", "spark.pipeline.chain"):
+                import_module(f"activebroker.{name}")
         except Exception as error:  # noqa: BLE001 - whatever it is, filters do not run there
             return f"{type(error).__name__}: {error}"
         return str(sys.modules["activebroker"].__version__)

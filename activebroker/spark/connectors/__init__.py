@@ -1,0 +1,1 @@
+"""The sources, sinks and logs of a pipeline in Spark's tasks."""

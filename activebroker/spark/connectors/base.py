@@ -1,0 +1,47 @@
+"""What sources and sinks in tasks have in common."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from msgspec import structs
+
+from activebroker.events import EventType
+from activebroker.filters import Failure
+from activebroker.filters.pickling.pickler import loads
+from activebroker.io import Url
+from activebroker.io.url import FILE
+from activebroker.protocol.specs import LogSpec
+
+
+def absolute(url: Url) -> Url:
+    """An executor has another working directory."""
+    if url.scheme != FILE:
+        return url
+    folder = "/" * url.path.endswith("/")
+    return replace(url, path=os.path.abspath(os.path.expanduser(url.path)) + folder)  # noqa: PTH100, PTH111
+
+
+@dataclass(frozen=True)
+class TaskConnector:
+    """`code` is the pickled class of a channel's events."""
+
+    channel: str
+    code: bytes
+    lost: Any
+
+    @property
+    def type(self) -> EventType:
+        return EventType.of(loads(self.code))
+
+    def note(self, count: int, first: Sequence[Failure]) -> None:
+        if count and self.lost is not None:
+            self.lost.add({self.channel: (count, first[0].error if first else "")})
+
+
+def located(spec: LogSpec) -> LogSpec:
+    return spec if spec.in_store else structs.replace(spec, path=str(Path(spec.path).absolute()))
