@@ -31,6 +31,7 @@ from activebroker.spark.dataframe.frame import quoted
 from activebroker.spark.pipeline import losses
 from activebroker.spark.pipeline.plan import Plan, Rows
 from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, names_of
+from activebroker.spark.pipeline.serial import Serial
 from activebroker.spark.pipeline.steps import ON_A_FABRIC, Step, check_type, refuse
 from activebroker.spark_engine.jvm.gateway import is_remote
 from activebroker.spark_engine.jvm.session import require_extra, session
@@ -68,11 +69,13 @@ class Frames(_Lazy):
 
     `errors[name]` has the rows that a channel has lost: `channel`, `filter`, `error`, `traceback`,
     `content`, and the `count` of rows that each stands for. It runs the steps again. `written` has
-    the number of rows in each sink and log, after `sinks=True`.
+    the number of rows in each sink and log, after `sinks=True`. `serial` names the steps, sources
+    and sinks that run in one task, each with the reason.
     """
 
     errors: Mapping[str, DataFrame]
     written: dict[str, int]
+    serial: dict[str, str]
     _lost: Any
 
     @property
@@ -146,6 +149,7 @@ class _Job:
         self.types = {name: type_of(each["type"]) for name, each in recording.roots.items()}
         self._above: dict[str, str] = {}  # by log
         self._steps: dict[str, Step] = {}
+        self.serial = Serial()
         for each in recording.steps:
             name, parent = each.step.name, self._parent(each)
             if each.step.kind == "log":
@@ -243,6 +247,7 @@ class _Job:
 
         frames = Frames([*self.types], lambda name: plan.frame(self._above.get(name, name)))
         frames.errors, frames.written, frames._lost = _Lazy([*self.types], failures), {}, lost
+        frames.serial = self.serial
         for each in self._outputs() if sinks else ():
             name, spec = each.step.name, each.step.log
             log.info("writing %s", name)

@@ -151,11 +151,7 @@ class Plan:
 
     def frame(self, channel: str) -> DataFrame:
         """The contents of a channel, as users of Spark expect them."""
-        pending = self._planned(channel, False, True)
-        if isinstance(pending.before, Rows) and not pending.steps:
-            rows = self._whole(pending.before, names_of(pending.before.type))
-        else:
-            rows = self._run(pending, header=False)
+        rows = self.rows(channel, ordered=False)
         if rows.type.untyped:
             return rows.df.select(TEXT)
         own = (
@@ -164,9 +160,17 @@ class Plan:
         )
         return rows.df.select(*own)
 
-    def rows(self, channel: str) -> Rows:
-        """The events of a channel, which are `ours`, with the whole header."""
-        return self._run(self._planned(channel, True, True))
+    def rows(self, channel: str, ordered: bool = True) -> Rows:
+        """The events of a channel, which are `ours`, with the whole header.
+
+        Unless they are `ordered`, they have no header, and native steps stay native. Rows that no
+        step has rebuilt are then not `ours`: they have the input's column types, and are unchecked.
+        """
+        pending = self._planned(channel, ordered, True)
+        if ordered or pending.steps or not isinstance(pending.before, Rows):
+            return self._run(pending, header=ordered)
+        rows = self._whole(pending.before, names := names_of(pending.before.type))
+        return replace(rows, df=rows.df.select(*map(quoted, names)))
 
     def failures(self, channel: str) -> DataFrame:
         """The rows on which a step has failed, or those of an input that do not fit its type."""

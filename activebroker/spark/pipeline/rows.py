@@ -71,7 +71,8 @@ class Reader:
         seqs = rows.column(SEQ).fill_null(-(2**63)) if SEQ in present else numbers
         times = rows.column(TIME) if TIME in present else int_column(np.zeros(count, np.int64))
         content = rows.select(self.names)
-        for name, start, stop in runs(rows.column(SUPPLIER)):
+        parts = runs(rows.column(SUPPLIER)) if SUPPLIER in present else [(self.channel, 0, count)]
+        for name, start, stop in parts if count else ():
             own = seqs[start:stop], times[start:stop], content[start:stop]
             yield from self._of_supplier(name or "", *own)
 
