@@ -19,6 +19,7 @@ from predicate_extract.algebra.wire import to_limited_json
 from predicate_extract.algebra.work import TooMuchWork, bounded
 from predicate_extract.analysis.effects.escapes import fields_read, forwards_once
 from predicate_extract.analysis.effects.fields import Reader, field_uses
+from predicate_extract.analysis.effects.read_only import is_mutable
 from predicate_extract.analysis.effects.side_effects import may_change_something
 from predicate_extract.analysis.filters import Analysis, Found
 from predicate_extract.analysis.interpreter.paths import Hazards
@@ -296,7 +297,16 @@ def _extract_function(
         found = _followed(lambda: analysis.of_function(code, given, keywords))
     except Weaken as weaken:
         return _unknown(name, weaken, text)
-    return _result(name, found, lambda: may_change_something(source, function), text)
+    result = _result(name, found, lambda: may_change_something(source, function), text)
+    if not result.stateful or target is not None or _has_shared_collection(content.cls):
+        return result
+    owned = tuple(names[:1]) if mapper else ()  # conditions share a content
+    return replace(result, changes_locally=not may_change_something(source, function, owned=owned))
+
+
+def _has_shared_collection(cls: type | None) -> bool:
+    members = (each for base in inspect.getmro(cls or object) for each in vars(base).items())
+    return any(is_mutable(value) for name, value in members if not name.startswith("__"))
 
 
 def _extract_partial(target: functools.partial[object], content: Content) -> Extraction:

@@ -58,6 +58,9 @@ class Extraction:
     for a filter that makes other contents, if expressions say all that it does; otherwise
     `why_code` may name the first line that prevents it.
 
+    A `stateful` function that `changes_locally` remembers nothing: it changes only collections that
+    it has made in the same call or, as a `Mapper`, the items of its content.
+
     Of a filter's attributes, methods other than `__init__` set those that are `assigned`; these and
     the others that are `varying` may differ from their initial values; and the analysis has
     `assumed` the initial values of some.
@@ -93,6 +96,7 @@ class Extraction:
     used: Projection = ()
     transform: ExactTransform | None = None
     why_code: Reason | None = None
+    changes_locally: bool = False
 
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as a string and in the form that is sent to brokers."""

@@ -167,7 +167,13 @@ class _Job:
             if each is not None:
                 types = each.input, each.output
                 self._steps[own] = Step.of(
-                    own, parent, each.filter, types, each.envelope, self._key
+                    own,
+                    parent,
+                    each.filter,
+                    types,
+                    each.envelope,
+                    self._key,
+                    self._streams(recorded),
                 )
                 parent = own
         self.types[name] = packed.output

@@ -214,7 +214,8 @@ def pack(
         copies=None if parents else copied_fields(spec, input_type, extraction),
         disorder=disorder_of(spec, parents or {"": input_type}),
     )
-    is_independent = not remembers(spec.cls, unsigned)
+    stateful = extraction.stateful and (spec.is_async or not extraction.changes_locally)
+    is_independent = not remembers(spec.cls, msgspec.structs.replace(unsigned, stateful=stateful))
     findings = msgspec.structs.replace(
         findings, defers=_defers(spec), is_independent=is_independent
     )

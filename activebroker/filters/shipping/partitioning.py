@@ -16,13 +16,19 @@ from activebroker.filters.tables.table import tables_in
 _HOOKS = ("on_start", "on_end", "on_idle")
 
 
-def remembers(cls: type[FIFOFilter], envelope: Envelope) -> bool:
-    """Whether a stream of this filter needs one instance from its start to its end."""
+def remembers(cls: type[FIFOFilter], envelope: Envelope, in_query: bool = False) -> bool:
+    """Whether a stream of this filter needs one instance from its start to its end.
+
+    In a streaming query, a function that changes only its own collections counts too: Spark refuses
+    a stored checkpoint if the query has lost an operator with state.
+    """
     hooks = {hook for hook in _HOOKS if getattr(cls, hook) is not getattr(FIFOFilter, hook)}
     if envelope.shared or issubclass(cls, KeyedFilter | Operator):
         return True
     if hooks - {"on_start"} or intercepts(cls):
         return True
+    if envelope.findings and envelope.findings.is_independent and not in_query:
+        return False
     return (envelope.stateful or bool(hooks)) and not is_stateless(cls)
 
 

@@ -51,6 +51,7 @@ class Step:
         types: tuple[EventType, EventType],
         envelope: Envelope,
         key: bytes,
+        in_query: bool = False,
     ) -> Step:
         """Raises InvalidFilter for a step that cannot run on Spark."""
         input, output = types
@@ -64,7 +65,8 @@ class Step:
             division = _division(name, None, envelope, key) if has_state else None
             return cls(Link(name, envelope, key, division), parent, filter, input, output)
         spec = FilterSpec.of(filter)
-        division = _division(name, spec, envelope, key) if remembers(spec.cls, envelope) else None
+        has_state = remembers(spec.cls, envelope, in_query)
+        division = _division(name, spec, envelope, key) if has_state else None
         if division is not None and not (spec.operator or issubclass(spec.cls, KeyedFilter)):
             log.warning(
                 "step %r may remember events, so one task gets all those of a supplier. If it does "

@@ -24,6 +24,7 @@ from predicate_extract.algebra import addresses
 from predicate_extract.algebra.constants import is_plain
 from predicate_extract.algebra.lookups import is_table
 from predicate_extract.analysis.effects.instance_changes import PURE_BUILTINS, self_name
+from predicate_extract.analysis.effects.own_collections import assigned_to, own_names
 from predicate_extract.analysis.effects.read_only import is_mutable, nesting, only_reads
 from predicate_extract.analysis.source.bindings import bound_name
 from predicate_extract.analysis.source.trusted import Source, trusted_source
@@ -66,17 +67,26 @@ def may_change_something(
     methods: frozenset[str] = frozenset(),
     within: frozenset[CodeType] = frozenset(),
     tables: frozenset[str] = frozenset(),
+    owned: tuple[str, ...] | None = None,
 ) -> bool:
     """Whether a function may change anything that outlives its call.
 
     `methods` are the names of methods that are looked at on their own, `within` the code that is
-    being looked at, `tables` the attributes of its instance that are lookup tables.
+    being looked at, `tables` the attributes of its instance that are lookup tables. Unless `owned`
+    is None, the function may change the collections that it makes, and those of these parameters.
     """
     parents = source.file.parents
     first = self_name(source) if methods else None
-    outer = _Outer(source, function, within)
+    outer = _Outer(source, function, within, owned is not None)
+    own = own_names(source, owned) if owned is not None and outer.stays else frozenset()
     for node in source.walk():
         match node:
+            case ast.Subscript(ast.Name(name)) | ast.Call(ast.Attribute(ast.Name(name))) if (
+                name in own
+            ):
+                pass
+            case ast.AugAssign(ast.Name(name)) if outer.has_alias(name):
+                return True
             case (
                 ast.Attribute(ctx=ast.Store() | ast.Del())
                 | ast.Subscript(ctx=ast.Store() | ast.Del())
@@ -133,7 +143,10 @@ def _may_be_harmless(
 class _Outer:
     """What a function reaches that is not its own: globals, built-ins, variables of closures."""
 
-    def __init__(self, source: Source, function: FunctionType, within: frozenset[CodeType]) -> None:
+    def __init__(
+        self, source: Source, function: FunctionType, within: frozenset[CodeType], fills: bool
+    ) -> None:
+        self._fills = fills  # it and its helpers may change their own collections
         self._source = source
         self._function = function
         self._within = within | {function.__code__}
@@ -157,6 +170,21 @@ class _Outer:
             if isinstance(node, ast.Name) and node.id in self.names
         )
 
+    def has_alias(self, name: str) -> bool:
+        """Whether a local name may stand for a collection from outside, which `+=` changes."""
+        parameter = inspect.signature(self._function, follow_wrapped=False).parameters.get(name)
+        if parameter is not None and is_mutable(parameter.default):
+            return True
+        for target in (node for node in self._source.walk() if bound_name(node) == name):
+            value = assigned_to(target, self._source)
+            while isinstance(value, ast.Subscript):
+                value = value.value
+            if not (isinstance(value, ast.Name) and value.id in self.names):
+                continue
+            if is_mutable(self._value(value.id)) and not self._leaves(value):
+                return True
+        return False
+
     def _leaves(self, node: ast.Name) -> bool:
         """Whether what a name stands for stays as it is, by how it is used there."""
         parents = self._source.file.parents
@@ -169,6 +197,15 @@ class _Outer:
                 value = getattr(value, place.attr)
             except Exception:  # noqa: BLE001 - of a class of the user's
                 return False
+        if self._fills and isinstance(value, ModuleType | FunctionType):
+            # Through an alias or an attribute, either leads to collections that outlive the call.
+            match parents[place]:
+                case ast.Call(func=called) if called is place:
+                    pass
+                case ast.keyword(arg="key"):
+                    pass
+                case _:
+                    return False
         if _is_constant(value) or isinstance(value, ModuleType):
             return True
         if is_mutable(value) or type(value) is frozenset:
@@ -194,12 +231,18 @@ class _Outer:
         match value:
             case FunctionType() if value.__module__ not in _MODULES:
                 if value.__code__ in self._within:
-                    return True
+                    return not self._fills  # a recursive call may be given anything
                 try:
                     source = trusted_source(value)
                 except Weaken:
                     return False
-                return not may_change_something(source, value, within=self._within)
+                if not self._fills:
+                    return not may_change_something(source, value, within=self._within)
+                # A helper that changes nothing may still return a global collection.
+                stays = _Outer(source, value, self._within, fills=True).stays
+                return stays and not may_change_something(
+                    source, value, within=self._within, owned=()
+                )
             case BuiltinFunctionType(__self__=owner) if owner is builtins:
                 return value.__name__ in _BUILTINS
             case BuiltinFunctionType(__self__=type() as owner):
