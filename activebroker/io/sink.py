@@ -57,3 +57,7 @@ class DivisibleSink(Sink, ABC):
     def _ordering_key(self) -> tuple[str, ...]:
         """The fields whose events have to stay in order; without any, each supplier's do."""
         return ()
+
+    def _keeps_order(self) -> bool:
+        """Whether readers see the order of events without a key. Call it while the sink is open."""
+        return True

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
@@ -15,12 +14,10 @@ from activebroker.fabric.pipelines import application
 from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.recording import Recorded, Recording
 from activebroker.filters import unpack
-from activebroker.filters.pickling.pickler import dumps
 from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
-from activebroker.spark.connectors.base import absolute, located
-from activebroker.spark.connectors.sinks import Output
+from activebroker.spark.connectors.sinks import Sinks
 from activebroker.spark.connectors.sources import (
     SCHEMES,
     Sources,
@@ -38,8 +35,6 @@ from activebroker.spark_engine.jvm.session import require_extra, session
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame, SparkSession
-
-log = logging.getLogger(__name__)
 
 
 class _Lazy(Mapping[str, "DataFrame"]):
@@ -133,7 +128,10 @@ def run(
         name: Rows.given(name, df, job.types[name], supplier.get(name), order_by.get(name))
         for name, df in inputs.items()
     }
-    return job.frames(spark, rows, sinks)
+    with Sinks(ordered=bool(order_by)) as outputs:
+        if sinks:
+            job.add_outputs(outputs)
+        return job.frames(spark, rows, outputs)
 
 
 class _Job:
@@ -221,7 +219,15 @@ class _Job:
             if each.step.log is None and _url_of(each, "Leave out sinks=True").path == "-":
                 refuse(each.step.name, "a task has no standard output", "Give it a file")
 
-    def frames(self, spark: SparkSession, given: dict[str, Rows], sinks: bool) -> Frames:
+    def add_outputs(self, sinks: Sinks) -> None:
+        for each in self._outputs():
+            name, parent = each.step.name, self._parent(each)
+            if why := sinks.add(
+                name, parent, self.types[parent], each.step.log or _url_of(each, "")
+            ):
+                self.serial.note(name, why)
+
+    def frames(self, spark: SparkSession, given: dict[str, Rows], sinks: Sinks) -> Frames:
         # First: Spark forgets the filters' broadcasts when it pickles a function.
         found = shipped({}, spark)
         lost, readers = losses.accumulator(spark), dict[str, Sources | StoredLog]()
@@ -254,14 +260,7 @@ class _Job:
         frames = Frames([*self.types], lambda name: plan.frame(self._above.get(name, name)))
         frames.errors, frames.written, frames._lost = _Lazy([*self.types], failures), {}, lost
         frames.serial = self.serial
-        for each in self._outputs() if sinks else ():
-            name, spec = each.step.name, each.step.log
-            log.info("writing %s", name)
-            rows = plan.rows(self._parent(each))
-            target = absolute(_url_of(each, "")) if spec is None else located(spec)
-            with losses.once(lost):
-                output = Output(rows.channel, dumps(rows.type.cls), lost, name, target)
-                frames.written[name] = output.write(rows)
+        frames.written = sinks.write(plan.rows, lost)
         return frames
 
     def _reader(self, name: str, lost: Any) -> Sources | StoredLog:

@@ -117,10 +117,14 @@ def run_on_spark(pipeline: Any, target: str, reporter: Reporter) -> int:
     from py4j.protocol import Py4JJavaError
     from pyspark.errors import PySparkException
 
-    logging.getLogger("activebroker.spark.pipeline_job").setLevel(logging.INFO)
+    logging.getLogger("activebroker.spark.connectors.sinks").setLevel(logging.INFO)
     try:
         frames = spark.run(reporting_errors(pipeline, target), sinks=True)
-    except (PySparkException, Py4JJavaError) as error:
+    except (PySparkException, Py4JJavaError, ActiveBrokerError) as error:
+        for note in getattr(error, "__notes__", ()):
+            reporter.warn(note)
+        if isinstance(error, ActiveBrokerError):
+            raise
         raise ActiveBrokerError(f"A job of Spark has failed: {reason(error)}") from None
     if not frames.written:
         raise InvalidOption(f"Pipeline {pipeline.__name__!r} has no sink: call add_sink in it.")

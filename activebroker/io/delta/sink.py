@@ -147,6 +147,9 @@ class DeltaSink(Sink):
             return
         with self._storage.uploading(sum(rows.nbytes for rows in self._rows)) as timeouts:
             table = self._append(mark, timeouts)
+        self._maintain_if_due(table)
+
+    def _maintain_if_due(self, table: DeltaTable) -> None:
         if _is_maintained(table) and self._is_due(table.version()):
             with self._storage.uploading(COMPACT_BYTES) as timeouts:
                 self._maintain(self._load(**timeouts) or table)

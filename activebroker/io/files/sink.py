@@ -89,6 +89,15 @@ class FileSink(DivisibleSink):
             if not all(os.access(each, os.W_OK) for each in written):
                 raise OSError(errno.EACCES, os.strerror(errno.EACCES))
 
+    def check_unopened(self, context: Context) -> None:
+        """As `check_new`, with the checks that need the lock. It creates no file of events."""
+        self.check_new()
+        with self._opening(), closing(output := self._output_for(context)):
+            if self._options.mode == "append" and size_of(Path(self.url.path)):
+                output.open()
+            elif isinstance(output, Staged):
+                output.check_new()
+
     @contextmanager
     def _opening(self) -> Iterator[None]:
         try:

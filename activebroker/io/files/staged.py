@@ -166,9 +166,9 @@ class Staged(Rolling):
                 if not size_of(self._spool):
                     self._spool.unlink(missing_ok=True)
 
-    def _begin(self) -> None:
-        """As a sink that is new to this path."""
-        state, mode = State(VERSION, self._context.id, self._options.kind), self._options.mode
+    def check_new(self) -> dict[int, Path]:
+        """Raise ConnectorFailed if a new sink cannot begin here. Returns the rolled files."""
+        mode = self._options.mode
         parts = self._parts() if self._options.roll_bytes else {}
         there = [self._path] if not self._options.roll_bytes and size_of(self._path) else []
         if mode == "create" and (there or parts):
@@ -181,10 +181,15 @@ class Staged(Rolling):
                 cause="exists",
                 path=shown(self._path),
             )
-        if mode == "overwrite":
+        return parts
+
+    def _begin(self) -> None:
+        """As a sink that is new to this path."""
+        state, parts = State(VERSION, self._context.id, self._options.kind), self.check_new()
+        if self._options.mode == "overwrite":
             for each in parts.values():
                 each.unlink()
-        elif there:
+        elif not self._options.roll_bytes and size_of(self._path):
             self._make_encoder(state)
             assert self._parquet is not None
             self._parquet.adopt(self._path)

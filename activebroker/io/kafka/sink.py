@@ -59,6 +59,10 @@ class KafkaSink(DivisibleSink):
     def _ordering_key(self) -> tuple[str, ...]:
         return (self._options.key,) if self._options.key else ()
 
+    def _keeps_order(self) -> bool:
+        with self._cluster.explaining("describe the topic"):
+            return len(self._cluster.answer(self._cluster.describe(self._topic)).partitions) == 1
+
     def open(self, context: Context) -> bytes | None:
         options, name = self._options, f"activebroker-{context.id}"
         self._key = EventField(self.url, context.type, options.key) if options.key else None

@@ -98,9 +98,7 @@ class Prefix(Storage):
                 self._bucket.put(path, content.read(), mode="overwrite" if overwrites else "create")
                 return
             if overwrites or not self.has(key):
-                parts = iter(lambda: content.read(PART // 4), b"")
-                chunk = max(PART // 4, size // 9000)  # S3 takes 10,000 parts
-                self._bucket.put(path, parts, 2 * chunk, chunk_size=chunk, max_concurrency=2)
+                upload(self._bucket, path, content, size)
                 return
         if not self.has(key):  # S3 also reports a conflict with a request that then fails
             raise BlockingIOError(errno.EAGAIN, "Another request was writing it", self.name + key)
@@ -126,6 +124,16 @@ class Prefix(Storage):
         with self._bucket.requesting(path):
             pieces = map(bytes, self._store.get(path))
             return all(each == content.read(len(each)) for each in pieces) and not content.read(1)
+
+
+def upload(bucket: Bucket, path: str, content: IO[bytes], size: int) -> None:
+    """Write an object without a condition."""
+    if size <= PART:
+        bucket.put(path, content.read())
+        return
+    parts = iter(lambda: content.read(PART // 4), b"")
+    chunk = max(PART // 4, size // 9000)  # S3 takes 10,000 parts
+    bucket.put(path, parts, 2 * chunk, chunk_size=chunk, max_concurrency=2)
 
 
 def _exists(name: str) -> ConnectorFailed:

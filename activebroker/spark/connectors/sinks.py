@@ -1,76 +1,96 @@
-"""Writes the sinks and logs of a pipeline."""
+"""Writes the sinks and logs of a pipeline: checks all, writes all, and then publishes."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass, replace
-from itertools import chain
+import logging
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
 from typing import Any
 
-import pyarrow as pa
-
-from activebroker.core.errors import (
-    ConnectorFailed,
-)
-from activebroker.fabric import Channel, Fabric
+from activebroker.core.errors import ActiveBrokerError, ConnectorFailed, error_line
+from activebroker.events import EventType
+from activebroker.filters.pickling.pickler import dumps
 from activebroker.io import Url
-from activebroker.io.schemes import sink_at
+from activebroker.io.files.listing import is_stream
+from activebroker.io.url import FILE
 from activebroker.protocol.specs import LogSpec
-from activebroker.spark.connectors.base import TaskConnector
-from activebroker.spark.dataframe.frame import quoted
-from activebroker.spark.dataframe.streams import alone
+from activebroker.spark.connectors.base import absolute, located
+from activebroker.spark.connectors.direct_output import MarkedOutput, RelayedOutput
+from activebroker.spark.connectors.output import Output, Target
+from activebroker.spark.connectors.staged_output import StagedOutput, load_of
+from activebroker.spark.pipeline import losses
 from activebroker.spark.pipeline.plan import Rows
-from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, names_of
 
-PATIENCE = 600.0  # seconds for which a sink may take nothing
+log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True)
-class Output(TaskConnector):
-    """A sink, or a log. One task writes it, in the order of its channel."""
+class Sinks(ExitStack):
+    """With `ordered`, the files of a folder have the channel's order."""
 
-    name: str
-    target: Url | LogSpec
+    def __init__(self, ordered: bool) -> None:
+        super().__init__()
+        self._ordered, self._outputs = ordered, list[Output]()
 
-    def write(self, rows: Rows) -> int:
-        """Returns how many rows were written."""
-        df = rows.df.repartition(1).sortWithinPartitions(*map(quoted, (TIME, SEQ, TIE)))
-        # Spark calls no function for a partition without rows.
-        written = df.mapInArrow(self._write, "written long").collect()
-        return int(written[0][0] if written else next(self._write(iter(())))[0][0].as_py())
-
-    def _write(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        from pyspark import TaskContext
-
-        if (task := TaskContext.get()) is not None and task.attemptNumber():
-            text = f"The task that wrote {self.name!r} has failed: its output may be incomplete."
-            raise alone(ConnectorFailed(f"{text} Remove that, and run the pipeline again."))
-        type, count = self.type, 0
-        reader = Reader(self.channel, type, names_of(type), True, lambda e: self.note(1, [e]))
-        first = next(batches, None)  # all steps above have run by now
-        with Fabric(["log"] if isinstance(self.target, LogSpec) else []) as fabric:
-            channel: Channel = fabric.channel(self.channel, type.cls)
-            sink = None
-            if isinstance(self.target, LogSpec):
-                spec = self.target
-                sizes = {n: getattr(spec, n) for n in ("segment_bytes", "compression")}
-                channel.log(spec.path, at="log", **sizes)
+    def add(self, name: str, channel: str, type: EventType, to: Url | LogSpec) -> str:
+        """Return why it has one writer, if it has. Raises what the sink refuses; starts no job."""
+        url = absolute(to) if isinstance(to, Url) else Url(FILE)
+        if url.scheme == "delta" and "${" not in url.host:
+            path = Path(f"{url.host}/{url.path}").expanduser().absolute()
+            url = replace(url, host="", path=str(path).removeprefix("/"))
+        target = Target(channel, dumps(type.cls), None, name, secrets.token_hex(8), url)
+        output: Output
+        with _explained(target):
+            if isinstance(to, LogSpec):
+                output = RelayedOutput(target, self, located(to))
+            elif (load := load_of(target)) is not None:
+                output = StagedOutput(target, self, load, self._ordered)
+            elif target.sink().guarantee != "exactly once" or (
+                url.scheme == FILE and is_stream(url.path)
+            ):
+                output = RelayedOutput(target, self)
             else:
-                sink = channel.add_sink(sink_at(self.target), name=self.name)
-            suppliers: dict[str, Any] = {}
-            for rows in () if first is None else chain([first], batches):
-                for batch in reader.batches(rows):
-                    name = "spark" if sink else batch.supplier
-                    if name not in suppliers:
-                        suppliers[name] = channel.supplier(name)
-                    count += suppliers[name].publish_batch(batch, timeout=PATIENCE)
-            for each in suppliers.values():
-                each.flush(PATIENCE, acknowledged=sink is None)
-            errors = None if sink is None else sink.errors
-            channel.close()
-            if sink is not None and errors is not None:
-                sink.wait()
-                failed = errors.counts()["failed"]
-                replace(self, channel=self.name).note(failed, list(errors)[:1])
-                count -= failed
-        yield pa.RecordBatch.from_pydict({"written": [count]})
+                output = MarkedOutput(target, self)
+        self._outputs.append(output)
+        return output.serial
+
+    def write(self, rows_of: Callable[[str, bool], Rows], lost: Any) -> dict[str, int]:
+        """Return how many rows each has taken. An error gets a note with the state of each."""
+        states = {each.target.name: "is unchanged" for each in self._outputs}
+        written = dict.fromkeys(states, 0)
+        try:
+            # What can be taken back comes first.
+            for output in sorted(self._outputs, key=lambda each: not each.is_staged):
+                output.target = target = replace(output.target, lost=lost)
+                log.info("writing %s", name := target.name)
+                states[name] = states[name] if output.is_staged else "may be incomplete"
+                with losses.once(lost):
+                    tallies = output.write(partial(rows_of, target.channel))
+                states[name] = states[name] if output.is_staged else "is complete"
+                for each in tallies:
+                    written[name] += each.rows - each.refused
+                    if each.refused and lost is not None:
+                        lost.add({name: (each.refused, each.reason)})
+            for output in (each for each in self._outputs if each.is_staged):
+                states[output.target.name] = "has failed in publishing"
+                with _explained(output.target):
+                    output.publish()
+                states[output.target.name] = "is complete"
+        except BaseException as error:
+            error.add_note(" ".join(f"Sink {name!r} {state}." for name, state in states.items()))
+            raise
+        return written
+
+
+@contextmanager
+def _explained(target: Target) -> Iterator[None]:
+    try:
+        yield
+    except ActiveBrokerError:
+        raise
+    except OSError as error:
+        text = f"The driver cannot write {target.name!r}: {error_line(error)}"
+        raise ConnectorFailed(target.url.expanded().scrubbed(text), cause="cannot_write") from None

@@ -1,0 +1,90 @@
+"""Writers stage hidden files, and one process publishes those of the attempts that it accepts."""
+
+from __future__ import annotations
+
+import secrets
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from io import BytesIO
+from typing import IO, NamedTuple
+
+import pyarrow as pa
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.events import Batch
+from activebroker.io.bulk.trees import BucketTree, LocalTree
+from activebroker.io.connector import Context
+from activebroker.io.sink import Refused
+
+MOVES = 16  # at a time
+Refuse = Callable[[Sequence[Refused]], None]
+
+
+class Part(NamedTuple):
+    """A staged file."""
+
+    key: str
+    folder: str = ""  # in which it is published, such as day=1/
+    schema: bytes = b""  # its columns, as Arrow serialises them
+    action: str = ""  # what Delta's log says of it
+
+
+class Load(ABC):
+    """Each process makes its own, with the same `context`. Writers call only `stage`."""
+
+    fields: tuple[str, ...] = ()  # that name folders; known after `open`
+    infers_columns = False  # so that writers may disagree
+
+    def __init__(self, tree: LocalTree | BucketTree, context: Context) -> None:
+        self.tree, self.context = tree, context
+        self.staging = f"_staging-{context.id}"  # readers skip what begins with an underscore
+
+    def open(self) -> None:
+        """Raise ConnectorFailed if the target would be refused."""
+        self._put(BytesIO(b"probe"))
+
+    @abstractmethod
+    def stage(
+        self, batches: Iterable[Batch], schema: pa.Schema | None, refuse: Refuse
+    ) -> Iterator[Part]:
+        """Write hidden files, which have at least the columns of `schema`."""
+
+    @abstractmethod
+    def publish(self, parts: Sequence[Part]) -> None:
+        """Make all of these visible, or none."""
+
+    def close(self) -> None:
+        with suppress(OSError, ConnectorFailed):  # it must not replace the error of the run
+            self.tree.clear(self.staging)
+
+    def _put(self, content: IO[bytes]) -> str:
+        with content:  # without a suffix, which a pattern such as **/*.parquet would match
+            self.tree.put(key := f"{self.staging}/{secrets.token_hex(12)}", content)
+        return key
+
+    def _move(self, parts: Sequence[Part], names: Sequence[str]) -> None:
+        try:
+            with ThreadPoolExecutor(MOVES) as pool:
+                list(pool.map(self.tree.move, (each.key for each in parts), names))
+        except FileNotFoundError as error:
+            raise self.unshared() from error
+
+    def unshared(self) -> ConnectorFailed:
+        return ConnectorFailed(
+            f"{self.tree.name} lacks files that tasks have written there. Use a folder that all "
+            "machines share, or a bucket.",
+            cause="cannot_write",
+        )
+
+
+def common_schema(parts: Iterable[Part]) -> pa.Schema:
+    """All their columns. Of two types that have no wider one, the earlier stays."""
+    fields: dict[str, pa.Field] = {}
+    for schema in dict.fromkeys(each.schema for each in parts):
+        for field in pa.ipc.read_schema(pa.py_buffer(schema)):
+            both = [pa.schema([each]) for each in (fields.setdefault(field.name, field), field)]
+            with suppress(pa.ArrowException):
+                fields[field.name] = pa.unify_schemas(both, promote_options="permissive")[0]
+    return pa.schema(fields.values())

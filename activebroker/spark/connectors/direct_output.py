@@ -1,0 +1,153 @@
+"""Sinks that cannot stage rows. Tasks write those that store marks, and the driver the rest."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from functools import cache, partial
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.events import Batch
+from activebroker.fabric import Channel, Fabric
+from activebroker.io.bulk.resumption import PATIENCE, Hashed, Resumption, Tally, other_rows
+from activebroker.io.files.parquet_encoder import stream_of
+from activebroker.io.files.sink import FileSink, rolls
+from activebroker.io.sink import DivisibleSink
+from activebroker.io.url import FILE
+from activebroker.protocol.specs import LogSpec
+from activebroker.spark.connectors.output import (
+    HASH,
+    KEY,
+    Output,
+    Target,
+    hashed,
+    in_tasks,
+    order_of,
+    task_count,
+)
+from activebroker.spark.dataframe.frame import column
+from activebroker.spark.pipeline.plan import Rows
+from activebroker.spark.pipeline.rows import SUPPLIER, with_times
+
+FETCHED = 32 << 20  # bytes that the driver takes at a time
+
+
+class MarkedOutput(Output):
+    """Each task has some keys, and resumes after what its earlier attempts have committed."""
+
+    def __init__(self, target: Target, cleanup: ExitStack) -> None:
+        super().__init__(target, cleanup)
+        self._key: tuple[str, ...] = ()
+        self._file: Path | None = None
+        with closing(sink := target.sink()):
+            if isinstance(sink, FileSink) and sink.url.scheme == FILE:
+                sink.check_unopened(target.context())  # to open it may empty it
+                self._file = None if rolls(sink) else Path(sink.url.path)
+            else:
+                sink.open(target.context())
+            if not isinstance(sink, DivisibleSink):
+                self.serial = "this sink cannot have several writers"
+            elif why := sink._why_indivisible():
+                self.serial = why
+            elif (key := sink._ordering_key()) and all(map(self._has, key)):
+                self._key = key
+            elif key or sink._keeps_order():
+                self.serial = "it keeps all rows in one order: name a field in `key`"
+
+    def write(self, rows_of: Callable[[bool], Rows]) -> list[Tally]:
+        df = hashed(rows_of(True)).drop(SUPPLIER)
+        if self.serial:
+            df = df.repartition(1)
+        elif self._key:
+            df = self._with_key(df, self._key).repartition(task_count(df), column(KEY)).drop(KEY)
+        else:
+            df = df.repartition(task_count(df), column(HASH))
+        work = partial(_resume, self.target, 1 if self.serial else task_count(df), bool(self._file))
+        new = self._file if self._file and not self._file.exists() else None
+        try:
+            return in_tasks(df.sortWithinPartitions(*order_of(df)), work) or [work(iter(()))]
+        except BaseException:
+            if new is not None and new.exists():  # it would pass for the result
+                with suppress(OSError, ConnectorFailed), closing(sink := self.target.sink()):
+                    sink.open(self.target.context())  # cuts what a killed task has left
+                    if not new.stat().st_size:
+                        new.unlink()
+            raise
+
+
+def _resume(target: Target, count: int, at_once: bool, parts: Iterator[pa.RecordBatch]) -> Tally:
+    from pyspark import TaskContext
+
+    number = 0 if (task := TaskContext.get()) is None else task.partitionId()
+    if isinstance(sink := target.sink(), DivisibleSink):
+        sink._writer = number, count
+    read = target.reader()
+
+    def batches() -> Iterator[Hashed]:
+        for rows in parts:
+            hashes = rows.column(HASH).to_numpy()
+            for batch in read(rows):
+                yield with_times(batch, np.full(len(batch), time.time_ns())), hashes[: len(batch)]
+                hashes = hashes[len(batch) :]
+
+    return Resumption(sink, target.context(number), at_once).write(batches())
+
+
+class RelayedOutput(Output):
+    """A log, or a sink without marks. A task might run twice, so the driver writes it."""
+
+    serial = "it cannot resume after a failed task, so the driver writes it"
+
+    def __init__(self, target: Target, cleanup: ExitStack, log: LogSpec | None = None) -> None:
+        super().__init__(target, cleanup)
+        fabric = cleanup.enter_context(Fabric([] if log is None else ["log"]))
+        self._channel: Channel = fabric.channel(target.channel, target.type.cls)
+        self._is_log = log is not None
+        if log is not None:
+            sizes = {name: getattr(log, name) for name in ("segment_bytes", "compression")}
+            self._channel.log(log.path, at="log", **sizes)
+        elif target.url.scheme != FILE:  # the reader of a pipe would see its end
+            with closing(sink := target.sink()):
+                sink.open(target.context())
+
+    def write(self, rows_of: Callable[[bool], Rows]) -> list[Tally]:
+        channel, target, tally = self._channel, self.target, Tally()
+        sink = None if self._is_log else channel.add_sink(target.sink(), name=target.name)
+        supplier, names = cache(channel.supplier), set()
+        for batch in self._batches(rows_of(True)):
+            names.add(name := batch.supplier if sink is None else "spark")
+            tally.rows += supplier(name).publish_batch(batch, timeout=PATIENCE)
+        for name in names:
+            supplier(name).flush(PATIENCE, acknowledged=sink is None)
+        errors = None if sink is None else sink.errors
+        channel.close()
+        if sink is not None and errors is not None:
+            sink.wait()
+            tally.refused = errors.counts()["failed"]
+            tally.reason = next((each.error for each in errors), "")
+        return [tally]
+
+    def _batches(self, rows: Rows) -> Iterator[Batch]:
+        from pyspark.sql import functions as f
+
+        df = self._kept(hashed(rows) if self._is_log else hashed(rows).drop(SUPPLIER))
+        sums = f.octet_length(f.to_json(f.struct("*"))), column(HASH).cast("decimal(20)")
+        size, digest = (int(each or 0) for each in df.agg(*map(f.sum, sums)).collect()[0])
+        df = df.repartitionByRange(size // FETCHED + 1, *order_of(df))
+        df = df.sortWithinPartitions(*order_of(df)).mapInArrow(_packed, "rows binary")
+        read, seen = self.target.reader(), Tally()
+        for (packed,) in df.toLocalIterator():
+            for part in pa.ipc.open_stream(packed):
+                seen.add(part.column(HASH).to_numpy())
+                yield from read(part)
+        if seen.digest != digest % 2**64:
+            raise other_rows(self.target.name)
+
+
+def _packed(parts: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    return (pa.record_batch({"rows": [stream_of(rows)]}) for rows in parts)

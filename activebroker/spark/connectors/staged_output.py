@@ -1,0 +1,163 @@
+"""Folders and Delta tables: every task stages files, and the driver publishes them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from activebroker.core.errors import ConnectorFailed
+from activebroker.events import Batch
+from activebroker.io.bulk.folder import FolderLoad
+from activebroker.io.bulk.load import Load, Part, common_schema
+from activebroker.io.bulk.resumption import Tally
+from activebroker.io.bulk.trees import LocalTree
+from activebroker.io.files.listing import order
+from activebroker.io.files.parquet_encoder import declared_columns
+from activebroker.io.files.sidecar import sync
+from activebroker.io.files.sink import FileSink
+from activebroker.spark.connectors.output import KEY, Output, Target, in_tasks, order_of, task_count
+from activebroker.spark.dataframe.frame import column, contents
+from activebroker.spark.pipeline import losses
+from activebroker.spark.pipeline.plan import Rows
+from activebroker.spark.pipeline.rows import names_of
+from activebroker.spark_engine.jvm.gateway import is_remote
+
+PASSES = 4  # in which tasks have to agree on inferred columns
+_NATIVE = {  # the types that Spark writes as we do, each with a value
+    pa.bool_(): "false",
+    pa.int64(): "0L",
+    pa.float64(): "0D",
+    pa.string(): "''",
+    pa.binary(): "X''",
+    pa.date32(): "DATE '1970-01-01'",
+    pa.timestamp("us"): "TIMESTAMP_NTZ '1970-01-01'",
+    pa.timestamp("us", "UTC"): "TIMESTAMP_LTZ '1970-01-01'",
+}
+_SETTINGS = {
+    "spark.sql.parquet.outputTimestampType": "TIMESTAMP_MICROS",
+    "spark.sql.parquet.datetimeRebaseModeInWrite": "CORRECTED",
+}
+
+
+def load_of(target: Target) -> Load | None:
+    """None if the sink's files cannot be staged."""
+    if isinstance(sink := target.sink(), FileSink):
+        return FolderLoad.of(sink, target.context())
+    if sink.url.scheme in ("delta", "delta+s3"):
+        from activebroker.io.bulk.delta import DeltaLoad  # another extra
+        from activebroker.io.delta import DeltaSink
+
+        if (
+            isinstance(sink, DeltaSink)
+            and not (load := DeltaLoad(sink, target.context())).is_mapped
+        ):
+            return load
+    return None
+
+
+class StagedOutput(Output):
+    is_staged = True
+
+    def __init__(self, target: Target, cleanup: ExitStack, load: Load, ordered: bool) -> None:
+        super().__init__(target, cleanup)
+        cleanup.callback(load.close)
+        load.open()
+        self._load, self._parts = load, list[Part]()
+        self._ordered = bool(load.fields) or (ordered and isinstance(load, FolderLoad))
+
+    def write(self, rows_of: Callable[[bool], Rows]) -> list[Tally]:
+        df = (rows := rows_of(self._ordered)).df
+        if self._ordered:
+            # By range, so that a folder has few files, and yet a large one has many writers.
+            fields = [*filter(self._has, self._load.fields)]
+            df = self._kept(self._with_key(df, fields) if fields else df)
+            by = [column(KEY)] * bool(fields) + order_of(df)
+            df = df.repartitionByRange(task_count(df), *by).sortWithinPartitions(*by)
+        names = names_of(rows.type)
+        df = df.select(*(map(column, names) if rows.ours else contents(df, names)))
+        if rows.ours and (tally := self._natively(df)) is not None:
+            return [tally]
+        if self._load.infers_columns and not self._ordered:
+            df = self._kept(df)
+        schema, lost = None, self.target.lost
+        for _ in range(PASSES):
+            with losses.once(None if schema is None else lost):
+                results = in_tasks(df, partial(_stage, self.target, rows.ours, schema))
+            self._parts = [each for _, parts in results for each in parts]
+            if len({each.schema for each in self._parts}) <= 1:
+                return [tally for tally, _ in results]
+            schema = common_schema(self._parts)
+        text = f"The events for {self.target.url} have no common columns. Declare an event type."
+        raise ConnectorFailed(text, cause="cannot_write")
+
+    def publish(self) -> None:
+        self._load.publish(self._parts)
+
+    def _natively(self, df: Any) -> Tally | None:
+        """Stage Parquet by Spark's own writer, if that gives our columns."""
+        from pyspark.sql import Observation
+        from pyspark.sql import functions as f
+
+        load, session = self._load, df.sparkSession
+        if not (isinstance(load, FolderLoad) and isinstance(load.tree, LocalTree)):
+            return None
+        options, type = load.options, load.context.type
+        if (
+            options.format != "parquet"
+            or options.fields
+            or options.roll_bytes
+            or is_remote(session)
+        ):
+            return None
+        schema = declared_columns(type).schema
+        is_plain = all(each.type in _NATIVE and not each.metadata for each in schema)
+        is_distinct = len({*map(str.lower, schema.names)}) == len(schema) > 0
+        if not (is_plain and is_distinct and schema == type.schema) or schema.metadata:
+            return None
+        columns = []
+        for field in schema:
+            value = column(field.name)
+            if not field.nullable:  # the constant is never reached, and makes the column required
+                missing = f.raise_error(f"{field.name!r} is null")
+                value = f.coalesce(value, missing, f.expr(_NATIVE[field.type]))
+            columns.append(value.alias(field.name))
+        seen, folder = Observation(), load.tree.path / load.staging / "spark"
+        df = df.select(*columns).observe(seen, f.count(f.lit(1)).alias("rows"))
+        with ExitStack() as settings:
+            for name, setting in _SETTINGS.items():
+                settings.callback(session.conf.set, name, session.conf.get(name))
+                session.conf.set(name, setting)
+            # Version 2 would keep the files of an attempt that fails while it commits.
+            writer = df.write.option("mapreduce.fileoutputcommitter.algorithm.version", "1")
+            writer.parquet(f"file://{folder}", compression=options.compression)
+        tally = Tally()
+        for path in sorted(folder.glob("part-*"), key=lambda each: order(each.name)):
+            with path.open("rb") as file:
+                sync(file.fileno())
+                if count := pq.read_metadata(file).num_rows:
+                    tally.rows += count
+                    self._parts.append(Part(str(path.relative_to(load.tree.path))))
+        if tally.rows < seen.get["rows"]:
+            raise load.unshared()
+        return tally
+
+
+def _stage(
+    target: Target, ours: bool, schema: pa.Schema | None, parts: Iterator[pa.RecordBatch]
+) -> tuple[Tally, list[Part]]:
+    tally, read = Tally(), target.reader(ours)
+
+    def batches() -> Iterator[Batch]:
+        for batch in (each for rows in parts for each in read(rows)):
+            tally.rows += len(batch)
+            yield batch
+
+    if (load := load_of(target)) is None:
+        text = f"A task does not see {target.url} as the driver does. Share it among all machines."
+        raise ConnectorFailed(text, cause="cannot_write")
+    return tally, list(load.stage(batches(), schema, tally.refuse))
