@@ -12,7 +12,7 @@ import hashlib
 import logging
 import re
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from os import PathLike
@@ -32,7 +32,7 @@ from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.shutdown import Closeable, time_left
 from activebroker.fabric.table_handle import Key, TableHandle, name_of, spec_of
 from activebroker.fabric.type_hints import Record
-from activebroker.filters import unpack
+from activebroker.filters import Failure, unpack
 from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.shipping.system_envelopes import pack_keeper
 from activebroker.filters.tables.checks import check_definition
@@ -142,6 +142,25 @@ class SourcedTable(TableHandle[T_co]):
         """Returns whether that has changed rows."""
         raise NotImplementedError
 
+    def _source_url(self) -> Url | None:
+        """That of the source which publishes its changes; None if this process has its rows."""
+        return None
+
+    def _kept(
+        self, runs: Iterable[list[Batch]], skip: Callable[[Sequence[Failure]], None] | None = None
+    ) -> Pin:
+        """The table of these rows. Without `skip`, a row that it cannot take is an error."""
+        envelope = pack_keeper(self.type, self.spec, self._deleted, key=_KEY)
+        keeper = KeeperRunner.of(unpack(envelope, _KEY), envelope, self.name)
+        for result in map(keeper.run, runs):
+            if skip is not None and not result.stopped:
+                skip(result.failures)
+            elif result.failures:
+                failure = result.failures[-1 if result.stopped else 0]
+                text = f"Table {self.name!r} is not loaded. {failure.error} {failure.content}"
+                raise (LimitExceeded if result.stopped else EventRefused)(text.strip())
+        return Pin(keeper.generation, keeper.generation.version)
+
     def _enter_pipeline(self, earlier: Sequence[str]) -> None:
         """A pipeline that is being recorded reads it. Its last revision has the `earlier` ones."""
 
@@ -188,6 +207,10 @@ class _StreamedTable(SourcedTable[T_co]):
         parsed = url_of(SOURCES, url, **options)
         self._url, self._options = url, options
         self._name_after(parsed.path, str(parsed))
+
+    def _source_url(self) -> Url:
+        options = {name: value for name, value in self._options.items() if name != "paused"}
+        return connector_of(self._url, options, None, "source")[0].url
 
     def _steps(self, key: bytes, is_alone: bool) -> list[Step]:
         (keeper,), name = super()._steps(key, is_alone), fitted(f"{self.name}.source")
@@ -239,16 +262,7 @@ class _WholeTable(SourcedTable[T_co]):
             digest.update(dump(batch)[0])
         self._contents = path, digest.hexdigest()
         self._name_after(path, origin or digest.hexdigest())
-        self._rows = self._kept(batches)
-
-    def _kept(self, batches: list[Batch]) -> Pin:
-        envelope = pack_keeper(self.type, self.spec, self._deleted, key=_KEY)
-        keeper = KeeperRunner.of(unpack(envelope, _KEY), envelope, self.name)
-        if (result := keeper.run(batches)).failures:
-            failure = result.failures[-1 if result.stopped else 0]
-            text = f"Table {self.name!r} is not loaded. {failure.error} {failure.content}"
-            raise (LimitExceeded if result.stopped else EventRefused)(text.strip())
-        return Pin(keeper.generation, keeper.generation.version)
+        self._rows = self._kept([batches])
 
     def _pin(self) -> Pin:
         return self._original._rows
@@ -318,7 +332,7 @@ class _WholeTable(SourcedTable[T_co]):
                 key, limit = self.spec.key, self.spec.max_bytes
                 batches = read_rows(self._followed, self.type, key, (), limit).batches
                 if self._look() == stamp:  # else it was being written
-                    rows = self._kept(batches)
+                    rows = self._kept([batches])
                     if self._joined is not None:
                         self._publish(rows)
                     self._rows, self._stamp = rows, stamp

@@ -86,6 +86,10 @@ class Splitter:
         """Whether a later `feed` returns a record of several lines, even if no bytes come."""
         return isinstance(self._format, LogFormat) and self._format.holds_record
 
+    def hold(self, data: bytes) -> None:
+        """Keep bytes for the next `feed`."""
+        self._pending += data
+
     def feed(self, data: bytes, final: bool = False) -> Block | None:
         """The records that are whole now. `final`: no more bytes come, at least for now.
 

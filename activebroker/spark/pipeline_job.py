@@ -17,12 +17,10 @@ from activebroker.filters import unpack
 from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
+from activebroker.io.snapshots.schemes import ends
 from activebroker.spark.connectors.sinks import Sinks
-from activebroker.spark.connectors.sources import (
-    SCHEMES,
-    Sources,
-    StoredLog,
-)
+from activebroker.spark.connectors.sources import Sources, table_rows
+from activebroker.spark.connectors.stored_log import StoredLog
 from activebroker.spark.dataframe.broadcast import Shipped, shipped
 from activebroker.spark.dataframe.frame import quoted
 from activebroker.spark.pipeline import losses
@@ -94,7 +92,7 @@ def run(
     """Run a pipeline's function on Spark, and return a DataFrame for each of its channels.
 
     `inputs` are DataFrames, batches or streams, that replace the sources of the channels which
-    they name. Any other channel is read from its files, or without a source from its log. Every
+    they name. Any other channel is read from its sources, or without any from its log. Every
     `at=` and `since=` is ignored. With `sinks`, the call writes the sinks and logs, in tasks.
 
     The events of an input are in the order of its DataFrame, or of its column in `order_by`. They
@@ -204,12 +202,15 @@ class _Job:
             if not (self._of("source", name) or self._of("log", name)):
                 raise InvalidArgument(f"Channel {name!r} has no source and no log. {instead}.")
             for each in self._of("source", name):
-                url = _url_of(each, instead)
-                if url.scheme not in SCHEMES or url.path == "-" or _follows(url):
-                    refuse(each.step.name, "it does not end", f"{instead}, from spark.readStream")
+                if not ends(_url_of(each, instead)):
+                    remedy = (
+                        f"{instead}, from spark.readStream; or follow=false, if it has that option"
+                    )
+                    refuse(each.step.name, "it does not end", remedy)
         for name, table in self._recording.tables.items():
-            if getattr(table, "_rows", None) is None:
-                refuse(name, "the table is not a file", "Make it of a file, or of a data frame")
+            if (url := table._source_url()) is not None and not ends(url):
+                remedy = "Give it follow=false, or make it of a file or a data frame"
+                refuse(name, "the table's source does not end", remedy)
         for each in filter(self._streams, self._of("table")):
             refuse(each.step.name, "a stream changes the table", "Give its channel a batch")
         for each in self._outputs() if sinks else ():
@@ -236,8 +237,8 @@ class _Job:
             if name in given:
                 inputs[name] = partial(_same, given[name])
             else:
-                readers[name] = self._reader(name, lost)
-                inputs[name] = partial(readers[name].rows, spark, self.types[name])
+                readers[name] = self._reader(spark, name, lost)
+                inputs[name] = readers[name].rows
 
         def planned() -> Plan:
             own = (
@@ -246,7 +247,7 @@ class _Job:
             tables = Shipped(own, found.broadcasts if found else ())
             return Plan(inputs, self._steps, tables, lost)
 
-        pins = {name: table._pin() for name, table in self._recording.tables.items()}
+        pins = {name: table_rows(table, lost) for name, table in self._recording.tables.items()}
         for each in self._of("table"):
             pins[each.step.name] = self._table(each, planned().rows(self._parent(each)))
         plan = planned()
@@ -254,8 +255,7 @@ class _Job:
         def failures(name: str) -> DataFrame:
             name = self._above.get(name, name)
             reader = readers.get(name)
-            own = reader.failures(spark, self.types[name]) if isinstance(reader, Sources) else None
-            return plan.failures(name) if own is None else own
+            return reader.failures() if isinstance(reader, Sources) else plan.failures(name)
 
         frames = Frames([*self.types], lambda name: plan.frame(self._above.get(name, name)))
         frames.errors, frames.written, frames._lost = _Lazy([*self.types], failures), {}, lost
@@ -263,13 +263,13 @@ class _Job:
         frames.written = sinks.write(plan.rows, lost)
         return frames
 
-    def _reader(self, name: str, lost: Any) -> Sources | StoredLog:
+    def _reader(self, spark: SparkSession, name: str, lost: Any) -> Sources | StoredLog:
         if sources := self._of("source", name):
             urls = {each.step.name: _url_of(each, "") for each in sources}
-            return Sources.of(name, self.types[name], urls, lost)
+            return Sources(spark, name, self.types[name], urls, lost, self.serial)
         spec = self._of("log", name)[0].step.log
         assert spec is not None
-        return StoredLog.of(name, self.types[name], spec)
+        return StoredLog(spark, name, self.types[name], spec)
 
     def _table(self, recorded: Recorded, rows: Rows) -> Pin:
         """A table is broadcast, so its rows pass the driver."""
@@ -293,10 +293,6 @@ def _collected(df: DataFrame) -> Any:
 
 def _same(rows: Rows, ordered: bool) -> Rows:
     return rows
-
-
-def _follows(url: Url) -> bool:
-    return str(url.options.get("follow", "")).lower() in ("true", "1", "yes", "on")
 
 
 def _url_of(recorded: Recorded, remedy: str) -> Url:

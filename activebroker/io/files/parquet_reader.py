@@ -29,9 +29,10 @@ FETCHED = 16 << 20  # bytes of small row groups that are fetched together
 
 
 class ParquetReader(Reader):
-    def __init__(self, file: FileIO, shown: str, cursor: Cursor) -> None:
+    def __init__(self, file: FileIO, shown: str, cursor: Cursor, stop: int | None = None) -> None:
+        """The rows from `stop` on are ignored."""
         super().__init__(file, shown, cursor)
-        self._seen = status_of(file)
+        self._seen, self._stop = status_of(file), stop
         with reading(shown), about(shown):
             try:
                 self._file = ParquetFile(file)
@@ -65,6 +66,8 @@ class ParquetReader(Reader):
 
     def _next(self, demand: Demand) -> Piece:
         offset, metadata = self.cursor.offset, self._parquet.metadata
+        if self._stop is not None and offset >= self._stop:
+            return Piece(NO_RECORDS, 0, True)
         while self._end <= offset:
             if self._group + 1 == metadata.num_row_groups:
                 return Piece(NO_RECORDS, 0, True)
@@ -98,7 +101,8 @@ class ParquetReader(Reader):
             return Piece(NO_RECORDS, size, False)
         if len(set(names := batch.schema.names)) < len(names):
             batch = batch.rename_columns(distinct(names))
-        batch = _restored(self._in_utc(batch.slice(offset - first), demand.type), demand.type)
+        batch = batch.slice(offset - first, None if self._stop is None else self._stop - offset)
+        batch = _restored(self._in_utc(batch, demand.type), demand.type)
         for key, value in constants.items():
             batch = batch.append_column(key, value.take(pa.repeat(0, len(batch))))
         return Piece(Columns(batch, self._fields), size, False)

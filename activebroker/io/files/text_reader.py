@@ -7,6 +7,7 @@ when its file is truncated.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import FileIO
@@ -38,7 +39,10 @@ _HOLE = bytes(4)  # text in UTF-32 begins with fewer
 class TextReader(Reader):
     chunks = 1  # that it reads at a time, unless the file is compressed
 
-    def __init__(self, file: FileIO, shown: str, cursor: Cursor, options: Options) -> None:
+    def __init__(
+        self, file: FileIO, shown: str, cursor: Cursor, options: Options, end: int = sys.maxsize
+    ) -> None:
+        """The file's bytes from `end` on are ignored."""
         super().__init__(file, shown, cursor)
         compression = formats.compression_of(read_at(file, 0, formats.MAGIC))
         self.head = head_of(file)
@@ -46,7 +50,7 @@ class TextReader(Reader):
             check_text(decompressed(_Checked(file, 0).read, compression).read(HEAD), shown)
         self._fed = 0 if compression != "none" else max(0, cursor.offset - TAIL)  # of the content
         self._window = b""  # the last of those bytes: from `TAIL` before the splitter's offset on
-        self._raw = _Checked(file, hole_of(file) + self._fed)
+        self._raw = _Checked(file, hole_of(file) + self._fed, end)
         self._stream = _content(self._raw, compression)
         self._start, self._is_plain = cursor.offset, compression == "none"
         self._splitter = splitter_of(shown, options, cursor.state)
@@ -57,7 +61,7 @@ class TextReader(Reader):
             if self._fed < self._start and not self._skip():
                 return Piece(NO_RECORDS, CHUNK, False)
             seen = status_of(self.file)  # first: what is written meanwhile is news
-            size = self._size(seen.st_size)
+            size = self._size(min(seen.st_size, self._raw.end))
             data = self._stream.read(size)
             is_last = len(data) < size
             if is_last and final and self._stream.is_cut:
@@ -89,6 +93,15 @@ class TextReader(Reader):
             seen.st_size if is_last and not self._splitter.holds_record else -1,
         )
         return Piece(NO_RECORDS if block is None else block, len(data), is_last)
+
+    def hold(self, size: int) -> None:
+        """Continue exactly as a reader would that has read `size` bytes beyond the cursor."""
+        with about(self.shown):
+            while self._fed < self._start:
+                self._skip()
+            data = self._stream.read(size)
+        self._splitter.hold(data)
+        self._fed, self._window = self._fed + len(data), self._window + data
 
     def progress(self) -> float:
         return self._raw.offset / max(1, status_of(self.file).st_size)
@@ -124,11 +137,11 @@ class TextReader(Reader):
 class _Checked:
     """Reads a file, and notices if it is truncated or overwritten meanwhile."""
 
-    def __init__(self, file: FileIO, offset: int) -> None:
-        self._file, self.offset, self._last = file, offset, b""
+    def __init__(self, file: FileIO, offset: int, end: int = sys.maxsize) -> None:
+        self._file, self.offset, self.end, self._last = file, offset, end, b""
 
     def read(self, size: int) -> bytes:
-        data = read_at(self._file, self.offset, size)
+        data = read_at(self._file, self.offset, max(0, min(size, self.end - self.offset)))
         if read_at(self._file, self.offset - len(self._last), len(self._last)) != self._last:
             raise Replaced
         self.offset += len(data)

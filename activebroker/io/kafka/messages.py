@@ -263,7 +263,7 @@ class Readability:
     def __init__(self, url: Url, options: SourceOptions, type: EventType) -> None:
         self._url, self._options, self._type = url, options, type
         self._bad = 0  # in a row
-        self._was_good = False
+        self.was_good = False
 
     def check(
         self, topic: str, runs: Collection[Run], elsewhere: Callable[[], Iterable[Run]]
@@ -275,14 +275,14 @@ class Readability:
         bad: list[BadRecord] = []
         for run in runs:
             if (faults := run.faults(self._type)) is None:
-                self._bad, self._was_good = 0, True
+                self._bad, self.was_good = 0, True
                 return
             bad += faults
         self._bad += len(bad)
         is_framed = all(each.data[:1] == b"\0" for each in bad)
-        most = LATER_BAD if self._was_good else FIRST_BAD_FRAMED if is_framed else FIRST_BAD
+        most = LATER_BAD if self.was_good else FIRST_BAD_FRAMED if is_framed else FIRST_BAD
         if bad and self._bad >= most and any(e.faults(self._type) is None for e in elsewhere()):
-            self._bad, self._was_good = 0, True
+            self._bad, self.was_good = 0, True
         elif bad and self._bad >= most:
             hint = " If they have schema ids, give the option `registry`."
             hint *= is_framed and self._options.registry is None

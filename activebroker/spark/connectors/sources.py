@@ -1,240 +1,218 @@
-"""Reads the sources and logs of a pipeline.
+"""Reads the sources of a channel in Spark's tasks, with the readers that a fabric uses.
 
-A task runs our own connector in an embedded fabric, so files are read as on a broker.
-Parquet files that have the columns of their channel are left to Spark's scan.
+The driver fixes the splits, so every attempt of a task reads the same records. Each task gets
+neighbouring splits, so the DataFrame has the order of the source.
 """
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from dataclasses import dataclass, replace
-from itertools import pairwise
+import math
+import pickle
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
 
-import numpy as np
 import pyarrow as pa
 
-from activebroker.core.errors import (
-    ActiveBrokerError,
-    GapDetected,
-    InvalidArgument,
-)
 from activebroker.events import Batch, EventType
-from activebroker.events.batch import int_column
-from activebroker.events.columns.generic import kind_of
-from activebroker.fabric import Channel, Fabric
+from activebroker.fabric.loaded_table import SourcedTable
 from activebroker.filters import Failure
 from activebroker.filters.pickling.pickler import dumps
+from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
-from activebroker.io.files.listing import Listing, order
-from activebroker.io.schemes import source_at
-from activebroker.io.stores import store_at
-from activebroker.io.url import FILE
-from activebroker.log import Reader as LogReader
-from activebroker.log.objects.segments import StoredSegments
-from activebroker.protocol.specs import LogSpec
-from activebroker.spark.connectors.base import TaskConnector, absolute, located
-from activebroker.spark.dataframe.frame import Frame, quoted, schema_of
+from activebroker.io.files.reader import Demand
+from activebroker.io.snapshots.base import Snapshot, Split
+from activebroker.io.snapshots.files import LocalFiles
+from activebroker.io.snapshots.schemes import snapshot_of
+from activebroker.protocol.letters import Letter
+from activebroker.spark.connectors import parquet_scan
+from activebroker.spark.connectors.base import TaskConnector
+from activebroker.spark.connectors.read_tasks import in_tasks, pickles, unpickled
+from activebroker.spark.dataframe.frame import schema_of
 from activebroker.spark.pipeline.chain import FAILURE
 from activebroker.spark.pipeline.plan import Rows, row_schema
-from activebroker.spark.pipeline.rows import SEQ, SUPPLIER, Writer
-from activebroker.spark_engine.jobs import executors
+from activebroker.spark.pipeline.rows import Writer
+from activebroker.spark.pipeline.serial import Serial
+from activebroker.spark_engine.jvm.gateway import is_remote
+from predicate_extract import TRUE
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
 
-SCHEMES = FILE, "s3", "gs", "az"  # whose sources end
-FILE_ROWS = 2**36  # `$seq` counts each file from a multiple of this
-LEAST_EVENTS = 100_000  # of a log, for a task of their own
-PIECE = 8  # files that one task reads at least, where there are many
+TASK_BYTES = 128 << 20  # of several splits, at most
+OPEN_BYTES = 4 << 10  # take as long to read as a split takes to open
+LARGE = 16 << 20  # bytes that are worth a job to divide, and a warning if one task reads them
+MANY_ROWS = 50_000  # are not left to a single task of Spark's scan
+MANY_FOOTERS = 2000  # are read by a job
+Part = tuple[Snapshot, Split]
+Blocks = Iterator[tuple[pa.RecordBatch | None, list[Failure]]]
+
+
+class Sources:
+    """The driver's side. Raises InvalidArgument and ConnectorFailed if a source has no input."""
+
+    def __init__(
+        self,
+        session: SparkSession,
+        channel: str,
+        type: EventType,
+        urls: Mapping[str, Url],
+        lost: Any,
+        serial: Serial,
+    ) -> None:
+        self._session, self._channel, self._type = session, channel, type
+        self._reader = _TaskReader(channel, dumps(type.cls), lost)
+        self._width = int(session.conf.get("spark.sql.shuffle.partitions"))
+        if not is_remote(session):
+            self._width = max(self._width, session.sparkContext.defaultParallelism)
+        self._parts: list[Part] = []
+        for snapshot in map(snapshot_of, urls, urls.values()):
+            with snapshot.reporting():
+                self._parts += ((snapshot, each) for each in snapshot.splits(type))
+        self._share = max(1, sum(split.size for _, split in self._parts) / self._width)
+        for snapshot, split in self._parts:
+            if not snapshot.is_repeatable:
+                why = "its server is read over one connection. The steps below it use all tasks"
+                serial.note(snapshot.name, why)
+            is_large = split.size > LARGE and self._count(split) > 1
+            if is_large and (why := snapshot.why_serial(split)):
+                serial.note(snapshot.name, why)
+
+    def rows(self, ordered: bool) -> Rows:
+        if (schema := self._scan_schema) is not None:
+            suppliers = [snapshot.name for snapshot, _ in self._parts] if ordered else None
+            if (df := parquet_scan.scan(self._session, schema, self._paths, suppliers)) is not None:
+                return Rows(self._channel, df, self._type)
+        df = self._read(self._reader.events, row_schema(self._type))
+        return Rows(self._channel, df, self._type, ours=True)
+
+    def failures(self) -> DataFrame:
+        """The bad records."""
+        return self._read(self._reader.bad_records, FAILURE)
+
+    def _read(self, take: Callable[[Blocks], Iterator[Any]], schema: pa.Schema) -> DataFrame:
+        if (stored := self._stored) is not None:
+            return stored.mapInArrow(lambda rows: take(unpickled(rows)), schema_of(schema))
+        read = self._reader.blocks
+        return in_tasks(self._session, self._tasks, lambda e: take(read(e)), schema)
+
+    @cached_property
+    def _stored(self) -> DataFrame | None:
+        """The blocks, if a second attempt or action might find other records at a server."""
+        if all(snapshot.is_repeatable for snapshot, _ in self._parts):
+            return None
+        blocks = pickles(self._session, self._tasks, self._reader.blocks)
+        blocks = blocks.selectExpr("*", "monotonically_increasing_id() AS number").localCheckpoint()
+        return blocks.repartitionByRange(self._width, "number").sortWithinPartitions("number")
+
+    @cached_property
+    def _paths(self) -> list[Path]:
+        return [
+            snapshot.path(split)
+            for snapshot, split in self._parts
+            if isinstance(snapshot, LocalFiles) and snapshot.options.format in (None, "parquet")
+        ]
+
+    @cached_property
+    def _scan_schema(self) -> pa.Schema | None:
+        """None unless Spark's scan gives our rows, and divides them among tasks."""
+        paths, type = self._paths, self._type
+        if not (0 < len({*paths}) == len(self._parts) and parquet_scan.may_scan(type, paths)):
+            return None
+        if (first := parquet_scan.footer_of(type, paths[0])) is None:
+            return None
+        footers = [first, *self._mapped(self._reader.footers, paths[1:], len(paths) > MANY_FOOTERS)]
+        if any(each is None or each.types != first.types for each in footers):
+            return None
+        most = max(MANY_ROWS, sum(each.rows for each in footers) * 2 / 3)
+        if self._width > 1 and any(each.undivided > most for each in footers):
+            return None
+        return pa.schema(zip(type.schema.names, first.types, strict=True))
+
+    def _count(self, split: Split) -> int:
+        """How many tasks a split deserves."""
+        return round(split.size / self._share)
+
+    @cached_property
+    def _tasks(self) -> list[list[Part]]:
+        large = [(*part, count) for part in self._parts if (count := self._count(part[1])) > 1]
+        cuts = iter(self._mapped(_cut, large, sum(each[1].size for each in large) > LARGE))
+        parts = [
+            (snapshot, each)
+            for snapshot, split in self._parts
+            for each in (next(cuts) if self._count(split) > 1 else [split])
+        ]
+        total = sum(split.size + OPEN_BYTES for _, split in parts)
+        count, before = max(self._width, total // TASK_BYTES), 0
+        tasks: dict[int, list[Part]] = {}
+        for number, (snapshot, split) in enumerate(parts):
+            size = split.size + OPEN_BYTES
+            task = tasks.setdefault((before + size // 2) * count // total, [])
+            task.append((snapshot, split._replace(number=number)))
+            before += size
+        return list(tasks.values())
+
+    def _mapped(
+        self, work: Callable[[Any], Iterator[Any]], items: Sequence[Any], by_job: bool
+    ) -> list[Any]:
+        """What `work` yields for the items, in their order."""
+        if not by_job:
+            return list(work(items))
+        step = math.ceil(len(items) / self._width)
+        shares = [items[at : at + step] for at in range(0, len(items), step)]
+        return [pickle.loads(row[0]) for row in pickles(self._session, shares, work).collect()]
 
 
 @dataclass(frozen=True)
-class Sources(TaskConnector):
-    """`parts` are files, or whole URLs, each with the name of its source."""
+class _TaskReader(TaskConnector):
+    def footers(self, paths: Sequence[Path]) -> Iterator[parquet_scan.Footer | None]:
+        return map(partial(parquet_scan.footer_of, self.type), paths)
 
-    parts: tuple[tuple[str, Url], ...]
-
-    @classmethod
-    def of(cls, channel: str, type: EventType, urls: dict[str, Url], lost: Any) -> Sources:
-        """Raises InvalidArgument if a source has no files."""
-        parts: list[tuple[str, Url]] = []
-        for name, url in urls.items():
-            if url.scheme != FILE:
-                parts.append((name, url))
-                continue
-            listing = Listing(url.path)
-            if not (files := sorted(listing.files(), key=order)):
-                raise InvalidArgument(f"Source {name!r} has no files at {url.path}.")
-            if any("=" in str(Path(each).parent) for each in files):  # folders hold columns
-                parts.append((name, absolute(url)))
-            else:
-                parts += ((name, replace(url, path=str(listing.root / each))) for each in files)
-        return cls(channel, dumps(type.cls), lost, tuple(parts))
-
-    def rows(self, session: SparkSession, type: EventType, ordered: bool) -> Rows:
-        if (scan := self._scan(session, type, ordered)) is not None:
-            return Rows(self.channel, scan, type)
-        df = self._tasks(session).mapInArrow(self._events, schema_of(row_schema(type)))
-        return Rows(self.channel, df, type, ours=True)
-
-    def failures(self, session: SparkSession, type: EventType) -> DataFrame | None:
-        """The bad records; None if Spark reads the files."""
-        if self._scan(session, type, False) is not None:
-            return None
-        return self._tasks(session).mapInArrow(self._bad_records, schema_of(FAILURE))
-
-    def _tasks(self, session: SparkSession) -> DataFrame:
-        executors.check(session)
-        count = len(self.parts)
-        return session.range(0, count, 1, max(min(count, PIECE**2), count // PIECE))
-
-    def _scan(self, session: SparkSession, type: EventType, ordered: bool) -> DataFrame | None:
-        from pyspark.sql import functions as f
-
-        paths = [Path(url.path) for _, url in self.parts]
-        is_plain = all(url.scheme == FILE and not url.options for _, url in self.parts)
-        are_told_apart = len({each.name for each in paths}) == len(paths)
-        if any(map(_has_enum, type.schema)):  # a file may have values, a DataFrame only names
-            return None
-        if type.untyped or not (is_plain and all(e.suffix == ".parquet" for e in paths)):
-            return None
-        if (ordered and not are_told_apart) or any(set(str(e)) & set("*?[]{}\\,") for e in paths):
-            return None
-        fields = schema_of(type.schema, nullable=True)
-        with suppress(ActiveBrokerError):
-            # Else Spark would take the columns of one file for those of all.
-            df = session.read.option("mergeSchema", len(paths) > 1).parquet(*map(_uri, paths))
-            Frame.of(df).event_type(type.cls)
-            names = map(quoted, fields.names)
-            if not ordered:
-                return df.select(*names)
-            ranks = {each.name: rank for rank, each in enumerate(paths)}
-            suppliers = {e.name: name for e, (name, _) in zip(paths, self.parts, strict=True)}
-            rank, supplier = (
-                _looked_up(each, "_metadata.file_name") for each in (ranks, suppliers)
-            )
-            seq = rank.cast("long") * FILE_ROWS + f.col("_metadata.row_index")
-            return df.select(supplier.alias(SUPPLIER), seq.alias(SEQ), *names)
-        return None
-
-    def _events(self, numbers: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    def blocks(self, parts: Sequence[Part]) -> Blocks:
         type = self.type
         writer = Writer(self.channel, type, row_schema(type), is_read=True)
-        for each in self._read(numbers):
-            if isinstance(each, Batch):
-                yield writer.rows(each)
-            else:
-                self.note(*each)
+        for snapshot, own in groupby(parts, itemgetter(0)):
+            for batch, bad in snapshot.events([split for _, split in own], Demand(type, TRUE)):
+                yield None if batch is None else writer.rows(batch), _failures(self.channel, bad)
 
-    def _bad_records(self, numbers: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        for each in self._read(numbers):
-            if not isinstance(each, Batch) and (count := each[0]):
-                rows = [{n: getattr(one, n, 1) for n in FAILURE.names} for one in each[1]]
-                rows[0]["count"] += count - len(rows)
+    def events(self, blocks: Blocks) -> Iterator[pa.RecordBatch]:
+        for rows, failures in blocks:
+            self.note(len(failures), failures)
+            if rows is not None:
+                yield rows
+
+    def bad_records(self, blocks: Blocks) -> Iterator[pa.RecordBatch]:
+        for _, failures in blocks:
+            if rows := [{n: getattr(each, n, 1) for n in FAILURE.names} for each in failures]:
                 yield pa.RecordBatch.from_pylist(rows, FAILURE)
 
-    def _read(
-        self, numbers: Iterator[pa.RecordBatch]
-    ) -> Iterator[Batch | tuple[int, list[Failure]]]:
-        """The events of each part, and then its bad records: how many, and the last ones."""
-        cls = self.type.cls
-        for number in (each for batch in numbers for each in batch.column(0).to_pylist()):
-            name, url = self.parts[number]
-            with Fabric() as fabric:
-                channel: Channel = fabric.channel(self.channel, cls)
-                errors, events = channel.errors, channel.subscribe(timeout=None, on_gap="raise")
-                source = channel.add_source(source_at(url), name=name)
-                with ThreadPoolExecutor(1) as pool:
-                    ended = pool.submit(_close_after, source, channel, errors)
-                    try:
-                        for batch in events.batches():
-                            yield _numbered(batch, batch.seqs + number * FILE_ROWS)
-                    except (GeneratorExit, GapDetected):  # Spark has rows enough, or the task fails
-                        events.close()
-                        source.close()
-                        raise
-                    yield ended.result()
+
+def table_rows(table: SourcedTable, lost: Any) -> Pin:
+    """Those of a table of a file, a frame, or a source that ends. The driver reads that source."""
+    if (url := table._source_url()) is None:
+        return table._pin()
+    snapshot, counter = snapshot_of(table.name, url), TaskConnector(table.name, b"", lost)
+    with snapshot.reporting():
+        splits = [e._replace(number=n) for n, e in enumerate(snapshot.splits(table.type))]
+
+    def batches() -> Iterator[Batch]:
+        for batch, bad in snapshot.events(splits, Demand(table.type, TRUE)):
+            counter.note(len(bad), _failures(table.name, bad))
+            if batch is not None:
+                yield batch
+
+    return table._kept(([each] for each in batches()), lambda bad: counter.note(len(bad), bad))
 
 
-@dataclass(frozen=True)
-class StoredLog(TaskConnector):
-    """The events that a log has when the plan is made."""
-
-    spec: LogSpec
-    bounds: tuple[int, ...]
-
-    @classmethod
-    def of(cls, channel: str, type: EventType, spec: LogSpec) -> StoredLog:
-        """Raises LogUnavailable and ChannelTypeConflict."""
-        spec = located(spec)
-        with closing(_log_reader(spec, type, None)) as reader:
-            first, end = reader.first, reader.committed
-        tasks = max(1, min((end - first) // LEAST_EVENTS, 1000))
-        bounds = (first + (end - first) * each // tasks for each in range(tasks + 1))
-        return cls(channel, dumps(type.cls), None, spec, tuple(bounds))
-
-    def rows(self, session: SparkSession, type: EventType, ordered: bool) -> Rows:
-        executors.check(session)
-        tasks = session.range(0, count := len(self.bounds) - 1, 1, count)
-        return Rows(
-            self.channel, tasks.mapInArrow(self._events, schema_of(row_schema(type))), type, True
-        )
-
-    def _events(self, numbers: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        type, ranges = self.type, list(pairwise(self.bounds))
-        writer = Writer(self.channel, type, row_schema(type), is_read=True)
-        for number in (each for batch in numbers for each in batch.column(0).to_pylist()):
-            at, end = ranges[number]
-            with closing(_log_reader(self.spec, type, at)) as reader:
-                while at < end and (entries := reader.read()):
-                    for batch in (e.record.batch for e in entries if e.record.batch is not None):
-                        if count := min(len(batch), end - at):
-                            own = batch.slice(0, count)
-                            if own.type != type and own.type.name == type.name:
-                                own = own.with_fields_of(type)
-                            yield writer.rows(_numbered(own, np.arange(at, at + count)))
-                            at += count
+def _failures(channel: str, letters: list[Letter]) -> list[Failure]:
+    return [Failure(channel, e.filter, e.supplier, e.seq, e.error, "", e.content) for e in letters]
 
 
-def _close_after(source: Any, channel: Any, errors: Any) -> tuple[int, list[Failure]]:
-    try:
-        source.wait()
-        return errors.counts()["failed"], list(errors)
-    finally:
-        channel.close()
-
-
-def _log_reader(spec: LogSpec, type: EventType, position: int | None) -> LogReader:
-    place = StoredSegments(store_at(spec.path)) if spec.in_store else spec.path
-    return LogReader(place, type, position)
-
-
-def _numbered(batch: Batch, seqs: np.ndarray) -> Batch:
-    header = int_column(seqs), int_column(np.zeros(len(seqs), np.int64))
-    arrays = [*header, *batch.columns.columns[2:]]
-    columns = pa.RecordBatch.from_arrays(arrays, schema=batch.type.batch_schema)
-    return Batch(batch.supplier, batch.type, columns, tombstones=batch.tombstones)
-
-
-def _has_enum(field: pa.Field) -> bool:
-    inner = map(field.type.field, range(field.type.num_fields))
-    return kind_of(field) == "enum" or any(map(_has_enum, inner))
-
-
-def _uri(path: Path) -> str:
-    return f"file:{path}"
-
-
-def _looked_up(values: dict[str, Any], key: str) -> Any:
-    from pyspark.sql import functions as f
-
-    if len({*values.values()}) == 1:
-        return f.lit(next(iter(values.values())))
-    text = json.dumps({quote(name): str(value) for name, value in values.items()})
-    return f.from_json(f.lit(text), "map<string, string>")[f.col(key)]
+def _cut(large: Sequence[tuple[Snapshot, Split, int]]) -> Iterator[list[Split]]:
+    for snapshot, split, count in large:
+        with snapshot.reporting():
+            yield snapshot.cut(split, count)

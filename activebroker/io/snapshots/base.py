@@ -1,0 +1,112 @@
+"""The interface of a snapshot, and the snapshot of a source that can only be read whole."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Any, NamedTuple
+
+from activebroker.core.errors import ConnectorFailed, InvalidArgument, error_line
+from activebroker.events import Batch, EventType
+from activebroker.io.connector import Context
+from activebroker.io.driver.numbered import Numbered
+from activebroker.io.failures import catching_panics, reading
+from activebroker.io.files.reader import Demand
+from activebroker.io.schemes import source_at
+from activebroker.io.source import Records, Source
+from activebroker.io.url import Url
+from activebroker.protocol.letters import Letter
+from activebroker.protocol.sources import supplier_of
+from activebroker.records.decoding import Parsed
+
+SPLIT_ROWS = 2**36  # the records of a split of a file are numbered from a multiple of this
+READ = 0.05  # seconds that a source may wait for records
+
+
+class Split(NamedTuple):
+    """A file, an object or a partition; with a `span`, a part of it."""
+
+    item: Any
+    size: int  # about how many bytes
+    span: Any = None
+    number: int = 0  # its place among the splits of its channel
+
+
+class Snapshot:
+    """The records of the source `name`. It travels to other processes by pickle."""
+
+    is_repeatable = False  # a split has the same records whenever it is read
+
+    def __init__(self, name: str, url: Url) -> None:
+        self.name, self.url = name, url
+
+    def splits(self, type: EventType) -> list[Split]:
+        """What the source has now, in its order."""
+        return [Split(None, 0)]
+
+    def cut(self, split: Split, count: int) -> list[Split]:
+        """Divide a whole split into at most `count` parts of similar size."""
+        return [split]
+
+    def why_serial(self, split: Split) -> str:
+        """Say why `cut` cannot divide a large split, or has to read all of it; else empty."""
+        return ""
+
+    def events(
+        self, splits: Sequence[Split], demand: Demand
+    ) -> Iterator[tuple[Batch | None, list[Letter]]]:
+        """The events and the bad records of each block. Events have the time 0."""
+        after = 0
+        with self.reporting():
+            for records in self._records(splits, demand):
+                if not len(block := records.block):
+                    continue
+                type = demand.type
+                if isinstance(block, Parsed):
+                    type = block.type_for(type, demand.fields) or type
+                with reading(records.origin):
+                    decoded = block.decode(type, demand.predicate)
+                seqs = after if records.seqs is None else records.seqs
+                bare = Records(
+                    "", block, None, seqs, origin=records.origin, tombstones=records.tombstones
+                )
+                numbered = Numbered.of(bare, supplier_of(self.name, records.partition), 0, True)
+                letters = [numbered.letter(decoded, self.name, n) for n in range(len(decoded.bad))]
+                after = numbered.after
+                yield numbered.batch(decoded, type, 0), letters
+
+    @contextmanager
+    def reporting(self) -> Iterator[None]:
+        """Raise ConnectorFailed with the source's name, and without its passwords."""
+        try:
+            with catching_panics(KeyboardInterrupt):
+                yield
+        except InvalidArgument:
+            raise
+        except Exception as error:  # noqa: BLE001 - whatever the other system does
+            ours = (
+                error if isinstance(error, ConnectorFailed) else ConnectorFailed(error_line(error))
+            )
+            text = self.url.scrubbed(f"Source {self.name!r} has failed: {ours}")
+            raise ConnectorFailed(text, cause=ours.cause, **ours.details) from None
+
+    def _records(self, splits: Sequence[Split], demand: Demand) -> Iterator[Records]:
+        return self._drained(source_at(self.url), demand)
+
+    def _context(self, type: EventType) -> Context:
+        return Context(self.name, secrets.token_hex(8), type)
+
+    def _drained(self, source: Source, demand: Demand) -> Iterator[Records]:
+        """Nothing is committed, so the server keeps the records for other readers."""
+        with closing(source):
+            source.open(self._context(demand.type), {})
+            source.partitions()
+            source.want(demand.predicate)
+            while (found := source.read(READ)) is not None:
+                if any(each.missed or each.repeated for each in found):
+                    raise ConnectorFailed("Records were lost or repeated. Run it again.")
+                if any(each.throttled for each in found):
+                    raise ConnectorFailed("Its server waits for commits. Run it on a fabric.")
+                yield from found
+                source.partitions()

@@ -1,0 +1,180 @@
+"""Spark's own scan of Parquet files, where their footers prove that it gives a source's rows."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import date
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from activebroker.events import EventType
+from activebroker.events.columns.dates import Date, Timestamp
+from activebroker.events.columns.kinds import Kind
+from activebroker.events.columns.nested import ListOf, Maybe, Struct
+from activebroker.events.columns.scalars import Bool, Bytes, Decimals, Float, Int, Str
+from activebroker.io.files.parquet_file import UNREADABLE
+from activebroker.io.snapshots.base import SPLIT_ROWS
+from activebroker.records.target import target_of
+from activebroker.spark.dataframe.frame import quoted, schema_of
+from activebroker.spark.pipeline.rows import SEQ, SUPPLIER
+
+if TYPE_CHECKING:
+    from pyspark.sql import Column, DataFrame, SparkSession
+
+MOST_ORDERED = 256  # files: Spark searches a map of them for each row
+UNDIVIDED = 4 << 20  # bytes of a file that Spark gives to one task, whatever its row groups are
+# Hadoop takes these for patterns, schemes or hidden files.
+_ODD_PATH = re.compile(r"[][*?{}\\,:\x00-\x1f\ud800-\udfff]|/[._][^/]*$")
+_CODECS = {"UNCOMPRESSED", "SNAPPY", "GZIP", "ZSTD"}  # Spark lacks Brotli, and has another LZ4
+_NARROWER = {Int: (pa.int8(), pa.int16(), pa.int32()), Float: (pa.float32(),)}
+# Spark may refuse or shift earlier times, and Python has no later ones.
+_DAYS = [(each - date(1970, 1, 1)).days for each in (date(1900, 1, 2), date(9999, 12, 30))]
+_PER_DAY = {"milliseconds": 86_400_000, "microseconds": 86_400_000_000}
+
+
+class Footer(NamedTuple):
+    types: tuple[pa.DataType, ...]  # in which Spark reads the fields
+    rows: int
+    undivided: int  # the most rows that Spark has to give to one task
+
+
+class _Differs(Exception):
+    """Spark may read other values than a source does."""
+
+
+def may_scan(type: EventType, paths: Sequence[Path]) -> bool:
+    """Whether the footers are worth a look."""
+    target = target_of(type)
+    if not target.columnar or target.is_dict or target.inferred:
+        return False
+    if any(target.keys.get(name) != name for name in type.schema.names):
+        return False
+    return all(each.suffix == ".parquet" and not _ODD_PATH.search(str(each)) for each in paths)
+
+
+def footer_of(type: EventType, path: Path) -> Footer | None:
+    """None if the file needs a conversion or a default, or may have a bad record."""
+    with suppress(_Differs, *UNREADABLE), pq.ParquetFile(path) as file:
+        metadata, types = file.metadata, []
+        groups = [metadata.row_group(each) for each in range(metadata.num_row_groups)]
+        notes, leaves = metadata.metadata or {}, dict[str, list[int]]()
+        _require(not any(each.startswith(b"org.apache.spark.legacy") for each in notes))
+        is_by_spark = notes.get(b"org.apache.spark.version", b"") >= b"3.1"
+        for leaf, steps in enumerate(file.reader.column_paths):
+            leaves.setdefault(steps[0], []).append(leaf)
+        schema = file.schema_arrow
+        bearers = Counter(map(str.lower, schema.names))  # Spark ignores case
+        for name, kind in target_of(type).kinds.items():
+            _require(name in leaves and bearers[name.lower()] == 1)
+            own = (
+                _Leaf(file.schema.column(at), [each.column(at) for each in groups], is_by_spark)
+                for at in leaves[name]
+            )
+            types.append(_scanned_type(kind, schema.field(name), own, False))
+        largest = max((each.num_rows for each in groups), default=0)
+        is_small = path.stat().st_size <= UNDIVIDED
+        return Footer(tuple(types), metadata.num_rows, metadata.num_rows if is_small else largest)
+    return None
+
+
+class _Leaf(NamedTuple):
+    column: pq.ColumnSchema
+    chunks: list[pq.ColumnChunkMetaData]
+    is_by_spark: bool
+
+
+def _scanned_type(kind: Kind, field: pa.Field, leaves: Iterator[_Leaf], full: bool) -> pa.DataType:
+    """`full`: a null above this field would be a bad record. Raises _Differs."""
+    full |= field.nullable and not kind.nullable
+    kind = kind.item if isinstance(kind, Maybe) else kind
+    arrow = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
+    if type(kind) is ListOf and (pa.types.is_list(arrow) or pa.types.is_large_list(arrow)):
+        return pa.list_(_scanned_type(kind.item, arrow.value_field, leaves, full))
+    if type(kind) is Struct and pa.types.is_struct(arrow):
+        model, kinds = kind.record.model, kind.record.fields
+        _require(arrow.names == list(kinds) and not (model.validates or model.is_dict))
+        return pa.struct([(e.name, _scanned_type(kinds[e.name], e, leaves, full)) for e in arrow])
+    _require(type(kind) in (Bool, Bytes, Date, Decimals, Float, Int, Str, Timestamp))
+    leaf = next(leaves)
+    _require(all(each.compression in _CODECS for each in leaf.chunks))
+    _require(not any("BYTE_STREAM_SPLIT" in each.encodings for each in leaf.chunks))
+    stated = [each.statistics for each in leaf.chunks if each.num_values]
+    _require(not full or all(each is not None and each.null_count == 0 for each in stated))
+    if arrow in _NARROWER.get(type(kind), ()):
+        return arrow
+    if leaf.column.physical_type == "INT96":  # it has no statistics, and may have nanoseconds
+        _require(leaf.is_by_spark and isinstance(kind, Timestamp) and kind.zone is not None)
+    elif isinstance(kind, Timestamp):
+        unit = json.loads(leaf.column.logical_type.to_json()).get("timeUnit")
+        _require(kind.accepts(arrow) and unit in _PER_DAY and _is_modern(stated, _PER_DAY[unit]))
+    elif isinstance(kind, Str | Bytes):
+        _require(kind.accepts(arrow) and leaf.column.physical_type == "BYTE_ARRAY")
+    else:
+        _require(arrow == kind.arrow and (type(kind) is not Date or _is_modern(stated, 1)))
+    return kind.arrow
+
+
+def _is_modern(stated: list[Any], per_day: int) -> bool:
+    low, high = (days * per_day for days in _DAYS)
+    return all(
+        each is not None
+        and (
+            not each.num_values
+            or (each.has_min_max and low <= each.min_raw <= each.max_raw <= high)
+        )
+        for each in stated
+    )
+
+
+def _require(condition: bool) -> None:
+    if not condition:
+        raise _Differs
+
+
+def scan(
+    session: SparkSession,
+    schema: pa.Schema,
+    paths: Sequence[Path],
+    suppliers: Sequence[str] | None,
+) -> DataFrame | None:
+    """With the supplier of each file, the rows have a header; None if Spark cannot give that."""
+    from pyspark.sql import functions as f
+
+    if suppliers and (len(paths) > MOST_ORDERED or not all(str(e).isascii() for e in paths)):
+        return None
+    # Without the first, a folder such as `day=1` could replace the file's own column.
+    options = {"recursiveFileLookup": "true", "parquet.page.verify-checksum.enabled": "true"}
+    reader = session.read.schema(schema_of(schema, nullable=True)).options(**options)
+    df = reader.parquet(*(f"file:{each}" for each in paths))
+    if not suppliers:
+        return df
+    seq = _by_file(paths, range(len(paths))).cast("long") * SPLIT_ROWS
+    header = (
+        _by_file(paths, suppliers).alias(SUPPLIER),
+        (seq + f.col("_metadata.row_index")).alias(SEQ),
+    )
+    return df.select(*header, *map(quoted, schema.names))
+
+
+def _by_file(paths: Sequence[Path], values: Sequence[object]) -> Column:
+    from pyspark.sql import functions as f
+
+    if len({*values}) == 1:
+        return f.lit(values[0])
+    if len({each.name for each in paths}) == len(paths):
+        key, names = f.col("_metadata.file_name"), [each.name for each in paths]
+    else:
+        key = f.expr("trim(LEADING '/' FROM substring(_metadata.file_path, 6))")  # after `file:`
+        names = [str(each).lstrip("/") for each in paths]
+    spelt = (quote(each, safe="/!'();$&+=@") for each in names)  # as in a URI of Java's
+    text = json.dumps(dict(zip(spelt, map(str, values), strict=True)))
+    unknown = f.raise_error(f.concat(key, f.lit(" is not among the source's files. Rename it.")))
+    return f.coalesce(f.from_json(f.lit(text), "map<string, string>")[key], unknown)
