@@ -1,27 +1,29 @@
 """A pipeline's function on Spark, beside the same work written by hand; and a backfill.
 
-`batch` reads years of flights from Parquet in a local session of two cores, and writes to a sink
-that keeps nothing. The peers take turns, after one that is not counted; the medians count. It also
-gives the driver's peak memory after a tenth of the rows, and after all.
+`batch` reads `--rows` flights from Parquet in a local session of two cores, and writes a folder of
+Parquet; the time includes planning. After a warm-up on a few rows, the peers take turns, for
+`--rounds` or until their time is used. The medians count, and the outputs must be equal. It also
+gives the driver's peak memory after the warm-up, and at the end.
 
 `backfill` replays a log through a costly map, at one broker and on two executors of a local
 cluster whose session is running. The time is from `derive` to the last result.
 
-    uv run --group bench python -m benchmarks.spark.pipelines batch
+    uv run --group bench python -m benchmarks.spark.pipelines batch --rows 10000000
     uv run --group bench python -m benchmarks.spark.pipelines backfill
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import resource
 import subprocess
 import sys
 import tempfile
 import zlib
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -29,7 +31,10 @@ from statistics import median
 from time import perf_counter
 from typing import Any
 
+import duckdb
+import psutil
 import pyarrow as pa
+import pyarrow.parquet as pq
 
 import activebroker as ab
 from activebroker import spark
@@ -54,19 +59,19 @@ class Trip:
     miles: int
 
 
-def exact(fabric: ab.Fabric) -> None:
+def exact(fabric: ab.Fabric) -> ab.Channel:
     flights = fabric.channel("flights", Departure)
     late = flights.derive(lambda f: f.dep_delay is not None and f.dep_delay > 15)
     trips = late.map(lambda f: Trip(f.year, f.dest, f.distance + 10), output=Trip)
     sums = Aggregate(Tumbling(5), key="route", time="year", n=Count(), miles=Sum("miles"))
-    trips.derive(sums, name="out")
+    return trips.derive(sums, name="out")
 
 
 def exact_by_hand(df: Any) -> Any:
-    from pyspark.sql import functions as f
-
-    trips = df.filter("dep_delay > 15").selectExpr("dest", "year DIV 5 AS w", "distance + 10 AS m")
-    return trips.groupBy("dest", "w").agg(f.count("*"), f.sum("m"))
+    query = """SELECT dest AS route, year DIV 5 * 5 AS start, year DIV 5 * 5 + 5 AS end,
+        count(*) AS n, sum(distance + 10) AS miles
+        FROM {flights} WHERE dep_delay > 15 GROUP BY dest, year DIV 5"""
+    return df.sparkSession.sql(query, flights=df)
 
 
 def routed(flight: Departure) -> Trip:
@@ -85,10 +90,10 @@ def titled(trip: Trip) -> Trip:
     return Trip(trip.year, trip.route.title(), trip.miles)
 
 
-def opaque(fabric: ab.Fabric) -> None:
+def opaque(fabric: ab.Fabric) -> ab.Channel:
     trips = fabric.channel("flights", Departure).map(routed, stateless=True)
     chosen = trips.map(coded, stateless=True).derive(is_chosen)
-    chosen.map(titled, stateless=True, name="out")
+    return chosen.map(titled, stateless=True, name="out")
 
 
 def opaque_by_hand(df: Any) -> Any:
@@ -104,31 +109,69 @@ def opaque_by_hand(df: Any) -> Any:
     return read.mapInArrow(run, "year long, route string, miles long")
 
 
-def timed(make: Callable[[], Any]) -> float:
-    began = perf_counter()
-    make().write.format("noop").mode("overwrite").save()
-    return perf_counter() - began
+def written(count: int, folder: Path) -> str:
+    """Write so many flights in files of equal size, each of another year."""
+    folder.mkdir()
+    year = pq.read_table(path := data(1, folder), columns=[*Departure.__annotations__])
+    Path(path).unlink()
+    files = 4 * math.ceil(count / len(year) / 4)
+    for number in range(files):
+        rows = year[: (count + number) // files]
+        years = pa.repeat(pa.scalar(2013 - number, year["year"].type), len(rows))
+        pq.write_table(rows.set_column(0, "year", years), folder / f"{number}.parquet")
+    return str(folder)
+
+
+def cpu_seconds() -> float:
+    """Of this process, the JVM and its workers."""
+    total, own = 0.0, psutil.Process()
+    for process in (own, *own.children(recursive=True)):
+        with suppress(psutil.NoSuchProcess):
+            total += sum(process.cpu_times()[:4])
+    return total
+
+
+def turn(steps: Any, by_hand: Any, df: Any, folder: Path) -> list[float]:
+    """Our seconds and CPU seconds, and then the peer's."""
+    ours, theirs, seconds = f"{folder}/ours.parquet/", f"{folder}/theirs.parquet/", []
+
+    def pipeline(fabric: ab.Fabric) -> None:
+        steps(fabric).add_sink(ours, mode="overwrite")
+
+    for work in (
+        lambda: spark.run(pipeline, {"flights": df}, sinks=True),
+        lambda: by_hand(df).write.parquet(theirs, mode="overwrite", compression="zstd"),
+    ):
+        used, began = cpu_seconds(), perf_counter()
+        work()
+        seconds += perf_counter() - began, cpu_seconds() - used
+    digests = (duckdb.sql(f"SELECT sum(hash(t)) FROM '{e}*.parquet' t") for e in (ours, theirs))
+    if len({each.fetchone() for each in digests}) > 1:
+        raise SystemExit(f"{steps.__name__}: the results differ")
+    return seconds
 
 
 def batch(options: argparse.Namespace, folder: Path) -> Figures:
-    df = spark.session().read.parquet(data(options.years, folder))
-    few, rows, peaks = df.filter(f"year > {2013 - options.years // 10}"), [], []
-    for part in (few, df):
-        timed(lambda: spark.run(opaque, {"flights": part})["out"])  # noqa: B023
-        peaks.append(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024)
-    for ours, by_hand, given in ((exact, exact_by_hand, df), (opaque, opaque_by_hand, few)):
-        peers = (
-            lambda: spark.run(ours, {"flights": given})["out"],  # noqa: B023
-            lambda: by_hand(given),  # noqa: B023
-        )
-        if len({each().count() for each in peers}) > 1:
-            raise SystemExit(f"{ours.__name__}: the results differ")
-        turns = [[*map(timed, peers)] for _ in range(1 + options.rounds)][1:]
-        own, hand = map(median, zip(*turns, strict=True))
-        rows.append((ours.__name__, f"{own:.2f} s", f"{hand:.2f} s", f"{own / hand:.2f}"))
-    memory = (f"{each:.0f} MB" for each in reversed(peaks))
-    rows.append(("the driver, all rows and a tenth", *memory, f"{peaks[1] / peaks[0]:.2f}"))
-    return Figures(f"pipelines, {options.years} years", ("work", "ours", "peer", "ratio"), rows)
+    start, read = perf_counter(), spark.session().read.parquet
+    few, df = read(written(20_000, folder / "few")), read(written(options.rows, folder / "all"))
+    cases = {(exact, exact_by_hand): 100, (opaque, opaque_by_hand): 270}  # when each has to end
+    for peers in cases:
+        turn(*peers, few, folder)
+    rows, peak = [], resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+    for peers, deadline in cases.items():
+        turns = [turn(*peers, df, folder)]
+        while (
+            len(turns) < options.rounds and perf_counter() + sum(turns[-1][::2]) < start + deadline
+        ):
+            turns.append(turn(*peers, df, folder))
+        medians = [*map(median, zip(*turns, strict=True))]
+        for what, (own, hand) in ((f"{len(turns)} rounds", medians[::2]), ("CPU", medians[1::2])):
+            name = f"{peers[0].__name__}, {what}"
+            rows.append((name, f"{own:.2f} s", f"{hand:.2f} s", f"{own / hand:.2f}"))
+    last = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+    memory = f"{last:.0f} MB", f"{peak:.0f} MB", f"{last / peak:.2f}"
+    rows.append(("the driver, all rows and a few", *memory))
+    return Figures(f"pipelines, {options.rows:,} rows", ("work", "ours", "peer", "ratio"), rows)
 
 
 def costly(trip: Trip) -> Trip:
@@ -169,8 +212,8 @@ def backfill(options: argparse.Namespace, folder: Path) -> Figures:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("what", choices=["batch", "backfill"])
-    parser.add_argument("--years", type=int, default=60)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rows", type=int, default=10_000_000)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--events", type=int, default=60_000)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:

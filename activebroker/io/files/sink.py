@@ -98,6 +98,20 @@ class FileSink(DivisibleSink):
             elif isinstance(output, Staged):
                 output.check_new()
 
+    def abandon(self, context: Context) -> None:
+        """Remove what a failed writer has left of one local file, if it was to commit once."""
+        if not _has_begun(path := Path(self.url.path).expanduser().resolve(), context):
+            return
+        if self._options.format == "parquet":
+            hidden(path, "spool").unlink(missing_ok=True)
+            return
+        with closing(self):
+            self.open(context)  # cuts what is not committed
+            if size_of(path):
+                self.finish()  # an array that was appended to needs its bracket again
+            else:
+                path.unlink()  # it would pass for an empty result
+
     @contextmanager
     def _opening(self) -> Iterator[None]:
         try:

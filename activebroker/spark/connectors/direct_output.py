@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
-from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
@@ -43,11 +42,11 @@ class MarkedOutput(Output):
     def __init__(self, target: Target, cleanup: ExitStack) -> None:
         super().__init__(target, cleanup)
         self._key: tuple[str, ...] = ()
-        self._file: Path | None = None
+        self._file: FileSink | None = None  # of one local file
         with closing(sink := target.sink()):
             if isinstance(sink, FileSink) and sink.url.scheme == FILE:
                 sink.check_unopened(target.context())  # to open it may empty it
-                self._file = None if rolls(sink) else Path(sink.url.path)
+                self._file = None if rolls(sink) else sink
             else:
                 sink.open(target.context())
             if not isinstance(sink, DivisibleSink):
@@ -68,15 +67,12 @@ class MarkedOutput(Output):
         else:
             df = df.repartition(task_count(df), column(HASH))
         work = partial(_resume, self.target, 1 if self.serial else task_count(df), bool(self._file))
-        new = self._file if self._file and not self._file.exists() else None
         try:
             return in_tasks(df.sortWithinPartitions(*order_of(df)), work) or [work(iter(()))]
         except BaseException:
-            if new is not None and new.exists():  # it would pass for the result
-                with suppress(OSError, ConnectorFailed), closing(sink := self.target.sink()):
-                    sink.open(self.target.context())  # cuts what a killed task has left
-                    if not new.stat().st_size:
-                        new.unlink()
+            if self._file is not None:
+                with suppress(OSError, ConnectorFailed):
+                    self._file.abandon(self.target.context())
             raise
 
 
