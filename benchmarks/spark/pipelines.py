@@ -146,7 +146,7 @@ def turn(steps: Any, by_hand: Any, df: Any, folder: Path) -> list[float]:
         work()
         seconds += perf_counter() - began, cpu_seconds() - used
     digests = (duckdb.sql(f"SELECT sum(hash(t)) FROM '{e}*.parquet' t") for e in (ours, theirs))
-    if len({each.fetchone() for each in digests}) > 1:
+    if len({each.fetchall()[0] for each in digests}) > 1:
         raise SystemExit(f"{steps.__name__}: the results differ")
     return seconds
 
