@@ -213,7 +213,8 @@ class Backfill:
             self.homes.setdefault(name, SUPPLIER)
             has_groups = channels[name]["role"] == MERGER
             if self._tasks is not None:
-                to = self._tasks.names if has_groups else self._tasks.broker()
+                groups = len(channels[name]["branches"]) if has_groups else 0
+                to = self._tasks.take(groups) if groups else self._tasks.broker()
                 self._move(name, to or SPARK, CHANGE_TIMEOUT)
             elif not has_groups:
                 self._move(name, SPARK, CHANGE_TIMEOUT)

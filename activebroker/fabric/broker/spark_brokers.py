@@ -45,7 +45,6 @@ log = logging.getLogger(__name__)
 LOOK_UP = 0.1  # seconds, at most, until a broker sees that it has to end
 # Seconds between the starts of jobs that fail; each is twice the one before.
 FIRST_WAIT, LONGEST_WAIT = 0.1, 5.0
-MOST_BORROWED = 16  # tasks that a backfill takes, unless it names a place
 LASTING = 60.0  # seconds after which a job that fails is none of these
 
 
@@ -99,14 +98,9 @@ class SparkPlaces:
     def borrow(self, place: SparkPlace | None) -> Tasks | None:
         """Brokers that end with the last `give_back`; by default one in each slot that is left.
         None, and the errors, as for `broker`."""
-        if place is None:
-            spark = session()
-            slots = 1 if is_remote(spark) else spark.sparkContext.defaultParallelism
-            with self._lock:
-                taken = sum(len(e.names) for (_, lent), e in self._places.items() if not lent)
-            place = SparkPlace(spark, max(1, min(slots - taken, MOST_BORROWED)))
-        if (found := self._tasks(place, borrows=True)) is None:
+        if (found := self._tasks(place or self._all_slots(), borrows=True)) is None:
             return None
+        found.takes_fewer |= place is None
         started = None
         try:
             started = found.broker()
@@ -114,6 +108,18 @@ class SparkPlaces:
             if started is None:
                 self.give_back(found)
         return None if started is None else found
+
+    def _all_slots(self) -> SparkPlace:
+        if is_remote(spark := session()):
+            return SparkPlace(spark)
+        with self._lock:
+            running = [each for each in self._places.values() if each.failure is None]
+        for tasks in running:
+            if tasks.takes_fewer:  # another backfill has all slots
+                return tasks.place
+        check(spark, sql=False)  # which waits for an executor
+        taken = sum(len(tasks.names) for tasks in running if not tasks.borrowers)
+        return SparkPlace(spark, max(1, _slots(spark.sparkContext) - taken))
 
     def give_back(self, tasks: Tasks) -> None:
         with self._lock:
@@ -169,6 +175,7 @@ class Tasks:
         self._can_join = True
         self._closing = threading.Event()
         self.borrowers = 0
+        self.takes_fewer = False  # tasks than its place has, if other jobs hold the slots
 
     @property
     def names(self) -> list[str]:
@@ -198,6 +205,10 @@ class Tasks:
                     return name
                 self._start()
         return None
+
+    def take(self, count: int) -> list[str]:
+        """The next brokers in turn, each once, for so many key groups."""
+        return sorted({name for _ in range(count) if (name := self.broker())})
 
     def close(self) -> list[_Broker]:
         """Start no brokers any more. Return those that there are; those that are being started are
@@ -229,13 +240,7 @@ class Tasks:
                 spark = session()
             _check(spark, self.place.tasks, lasts=not self.borrowers)
             started = [_Broker(each, spark) for each in self._invite()]
-            until = time.monotonic() + SPARK_BROKER_START_TIMEOUT
-            for each in started:
-                while not self._joined.is_member(each.name):
-                    if each.failure is not None:
-                        raise each.failure
-                    self._wait(each, until)
-                each.has_served = True
+            self._await_start(started)
         except BaseException as error:
             _end(started, self._joined)
             if not isinstance(error, Unreachable):
@@ -247,7 +252,26 @@ class Tasks:
                 error,
             )
         else:
-            self._brokers = deque(started)
+            self._brokers = deque(each for each in started if each.has_served)
+
+    def _await_start(self, started: list[_Broker]) -> None:
+        until = time.monotonic() + SPARK_BROKER_START_TIMEOUT
+        while True:
+            for each in started:
+                each.has_served |= self._joined.is_member(each.name)
+            if not (absent := [each for each in started if not each.has_served]):
+                return
+            if failure := next(filter(None, (each.failure for each in absent)), None):
+                raise failure
+            try:
+                self._wait(absent[0], until)
+            except SparkUnavailable:
+                if not self.takes_fewer or absent == started:
+                    raise
+                text = "the backfill runs without %d of its %d tasks, which Spark has not started"
+                log.warning(text, len(absent), len(started))
+                _end(absent, self._joined)
+                return
 
     def _wait(self, broker: _Broker, until: float) -> None:
         if self._closing.wait(LOOK_UP / 10):
@@ -402,12 +426,19 @@ def _host(invitation: Broadcast[Invitation], again: bool) -> ActiveBrokerError |
     return None
 
 
+def _slots(context: SparkContext) -> int:
+    """How many tasks the executors can run at once. `defaultParallelism` is often set far higher,
+    and ignores `spark.task.cpus`."""
+    scala = context._jsc.sc()
+    return int(scala.maxNumConcurrentTasks(scala.resourceProfileManager().defaultResourceProfile()))
+
+
 def _check(spark: SparkSession, tasks: int, lasts: bool = True) -> None:
     if is_remote(spark):
         raise Unreachable("Spark Connect has no way to hand a broker the fabric's key in secret.")
     check(spark, sql=False)
     context = spark.sparkContext
-    slots = context.defaultParallelism
+    slots = _slots(context)
     if not re.fullmatch(r"local(\[.*\])?", context.master):
         return  # executors may still come
     if tasks > slots:
