@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import EventRefused, InvalidArgument, suggestion
@@ -24,10 +24,12 @@ from activebroker.spark.connectors.stored_log import StoredLog
 from activebroker.spark.dataframe.broadcast import Shipped, shipped
 from activebroker.spark.dataframe.frame import quoted
 from activebroker.spark.pipeline import losses
+from activebroker.spark.pipeline.division import Setting
+from activebroker.spark.pipeline.graph import Graph
 from activebroker.spark.pipeline.plan import Plan, Rows
 from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, names_of
 from activebroker.spark.pipeline.serial import Serial
-from activebroker.spark.pipeline.steps import ON_A_FABRIC, Step, check_type, refuse
+from activebroker.spark.pipeline.steps import check_type, refuse
 from activebroker.spark_engine.jvm.gateway import is_remote
 from activebroker.spark_engine.jvm.session import require_extra, session
 
@@ -88,6 +90,8 @@ def run(
     sinks: bool = False,
     supplier: Mapping[str, str | Column] | None = None,
     order_by: Mapping[str, str | Column] | None = None,
+    sort_by_time: Literal["all", "windows", "none"] = "windows",
+    buckets: int | None = None,
 ) -> Frames:
     """Run a pipeline's function on Spark, and return a DataFrame for each of its channels.
 
@@ -96,9 +100,14 @@ def run(
     `at=` and `since=` is ignored. With `sinks`, the call writes the sinks and logs, in tasks.
 
     The events of an input are in the order of its DataFrame, or of its column in `order_by`. They
-    have one supplier, unless `supplier` names a column. A step in time order sorts a batch, and
-    each micro-batch, by its time. A row on which a step fails is dropped, as a dead letter is: see
-    `Frames`, and docs/guide/spark.md.
+    have one supplier, unless `supplier` names a column. `sort_by_time` says which steps get a
+    batch, and each micro-batch, sorted by their own time instead: "windows" (with patterns, joins
+    and shared keyed filters), "all" (also other keyed filters with a watermark), or "none", with
+    which rows can be late as on a fabric. In a streaming query, `buckets` is the number of key
+    groups of a step, by default 32; it cannot change once the query has a checkpoint.
+
+    A row on which a step fails is dropped, as a dead letter is: see `Frames`, and
+    docs/guide/spark.md.
 
     Raises InvalidFilter for a step that cannot run on Spark, before any job starts;
     InvalidArgument, EventRefused, and what the function raises.
@@ -119,7 +128,7 @@ def run(
         )
         for name in recorder.recording.leave_out_feeds() * sinks:
             check(f"Sink {name!r} takes dead letters", Feature.LETTER_SINK, Feature.DATAFRAME)
-        job = _Job(recorder.recording, recorder.signing_key, inputs)
+        job = _Job(recorder.recording, recorder.signing_key, inputs, Setting(sort_by_time, buckets))
     job.check(sinks)
     spark = next((df.sparkSession for df in inputs.values()), None) or session()
     rows = {
@@ -135,7 +144,9 @@ def run(
 class _Job:
     """The steps of a recording by kind, with each log replaced by its parent."""
 
-    def __init__(self, recording: Recording, key: bytes, inputs: Mapping[str, DataFrame]) -> None:
+    def __init__(
+        self, recording: Recording, key: bytes, inputs: Mapping[str, DataFrame], options: Setting
+    ) -> None:
         self._recording, self._key, self._inputs = recording, key, inputs
         name_steps(recording.pipeline, recording.steps, (), [])
         for name in inputs.keys() - recording.roots.keys():
@@ -144,35 +155,19 @@ class _Job:
             )
         self.types = {name: type_of(each["type"]) for name, each in recording.roots.items()}
         self._above: dict[str, str] = {}  # by log
-        self._steps: dict[str, Step] = {}
+        graph = Graph(inputs, options, key, lambda name: self._above.get(name, name))
+        self._steps = graph.steps
+        read = {parent for each in recording.steps for parent in each.step.parents}
         self.serial = Serial()
         for each in recording.steps:
             name, parent = each.step.name, self._parent(each)
             if each.step.kind == "log":
                 self._above[name], self.types[name] = parent, self.types[parent]
             elif each.step.kind == "filter":
-                self._add(each, parent)
-
-    def _add(self, recorded: Recorded, parent: str) -> None:
-        name, packed = recorded.step.name, recorded.packed
-        assert packed is not None
-        if packed.branches:
-            remedy = f"Use Spark's own join or union on the parents' DataFrames, or {ON_A_FABRIC}"
-            refuse(name, "it has several parents", remedy)
-        for own, each in ((f"{name} at its suppliers", packed.partial), (name, packed)):
-            if each is not None:
-                types = each.input, each.output
-                self._steps[own] = Step.of(
-                    own,
-                    parent,
-                    each.filter,
-                    types,
-                    each.envelope,
-                    self._key,
-                    self._streams(recorded),
-                )
-                parent = own
-        self.types[name] = packed.output
+                step = graph.add(each, is_last=name not in read)
+                self.types[name] = step.output
+                if (division := step.link.division) is not None and division.serial:
+                    self.serial.note(name, division.serial)
 
     def _parent(self, recorded: Recorded) -> str:
         return self._above.get(parent := recorded.step.parents[0], parent)

@@ -155,8 +155,10 @@ class KeyedRunner(FilterRunner):
         if found.lost and self._stop_on_error:
             found = found.until(found.lost[0])
         if newest is not None and self._timed:
-            at = dict(zip(whole.seqs.tolist(), newest, strict=True))
-            self._filter(stream, found, [at[event.seq] for event in found.events])
+            gone = {each.row for each in whole.read()[2]} if len(read) < len(whole) else ()
+            own = (time for row, time in enumerate(newest) if row not in gone)
+            at = dict(zip(map(id, read), own, strict=False))  # numbers may occur twice
+            self._filter(stream, found, [at[id(event)] for event in found.events])
         else:
             self._filter(stream, found, stream.confirmed(found.times))
         self._collect(stream.take(), batch, read, result)

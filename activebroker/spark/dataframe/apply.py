@@ -43,6 +43,7 @@ from activebroker.spark.dataframe.frame import (
     quoted,
     required,
     row_text,
+    wanted_rows,
 )
 from activebroker.spark.dataframe.header import HeaderUse
 from activebroker.spark.dataframe.keyed import apply_keyed
@@ -229,10 +230,6 @@ def applied(
     if selects:
         return _masked(df, task, stream)
     return _as_given(_mapped(df, task, stream, _result(df, spec, type)), frame, spec, type)
-
-
-def wanted_rows(where: Where, misfits: Sequence[str]) -> str | None:
-    return None if where.keep is None else " OR ".join([f"({where.keep})", *misfits])
 
 
 def _unchanging(df: DataFrame, frame: Frame, spec: FilterSpec, task: Task) -> DataFrame:

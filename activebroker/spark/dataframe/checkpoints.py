@@ -98,7 +98,7 @@ def read_state(state: bytes, filter: str, layout: str = "") -> tuple[Snapshots, 
     # Its second line, with the names of several folds, is not in every stored layout.
     if stored.layout not in (layout, layout.partition("\n")[0]):
         raise PayloadRefused(
-            f"{what} is of a filter with other windows, aggregates, steps, keys, time or "
+            f"{what} is of a filter with other windows, aggregates, steps, keys, time, buckets or "
             f"Watermark. Change that back, {_NEW}.",
             cause="other-layout",
         )

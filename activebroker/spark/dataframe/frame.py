@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame
     from pyspark.sql.types import DataType, StructField, StructType
 
+    from predicate_extract.backends.sql import Where
+
 
 Path = tuple[str, ...]
 _CONVERTED = {b"activebroker.kind": b"converted"}  # no plain column: its conditions are Python's
@@ -182,6 +184,18 @@ def quoted(*path: str) -> str:
 def literal(text: str) -> str:
     """In SQL, a string. Between quotes, Spark would replace escapes and variables in it."""
     return f"CAST(X'{text.encode(errors='backslashreplace').hex()}' AS STRING)"
+
+
+def micros(time: str, kind: str) -> str:
+    """In SQL, the microseconds since 1970 of a timestamp or a date, in any session's time zone."""
+    if kind != "timestamp_ntz":
+        return f"unix_date({time}) * 86400000000L" if kind == "date" else f"unix_micros({time})"
+    minutes = f"unix_date(CAST({time} AS DATE)) * 1440L + hour({time}) * 60 + minute({time})"
+    return f"({minutes}) * 60000000 + CAST(extract(SECOND FROM {time}) * 1000000 AS BIGINT)"
+
+
+def wanted_rows(where: Where, misfits: Iterable[str]) -> str | None:
+    return None if where.keep is None else " OR ".join([f"({where.keep})", *misfits])
 
 
 def row_text(names: Iterable[str]) -> str:

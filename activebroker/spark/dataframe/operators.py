@@ -33,10 +33,11 @@ _LOG_BETWEEN = (
 Step = Callable[[Iterator[Any], Any], Iterator[Any]]  # of a group's frames and its `GroupState`
 
 
-def with_state(df: DataFrame, by: str, step: Step) -> DataFrame:
-    """The result has a binary column `rows`, and each group a binary state."""
+def with_state(df: DataFrame, by: str, step: Step, is_later: bool = False) -> DataFrame:
+    """The result has a binary column `rows`, and each group a binary state. It `is_later` if
+    another branch of the query has such an operator."""
     groups = df.groupBy(column(by))
-    if not _has_state(df):
+    if not (is_later or _has_state(df)):
 
         def call(key: Any, frames: Iterator[Any], state: Any) -> Iterator[Any]:
             return step(frames, state)

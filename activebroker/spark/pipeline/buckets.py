@@ -1,147 +1,147 @@
-"""Divides the events for a step with state among buckets, and feeds the step a bucket's rows."""
+"""Gives each event for a step with state its bucket and its time, and packs the buckets."""
 
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from decimal import Decimal
+from fractions import Fraction
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
+from activebroker.core.errors import InvalidFilter
 from activebroker.events import Batch
 from activebroker.events.paths import find_path
-from activebroker.filters import FilterRunner, RunResult
-from activebroker.filters.aligned.result_times import as_sent, time_of
-from activebroker.filters.aligned.runner import AlignedRunner
-from activebroker.filters.event_time.alignment import Facts
-from activebroker.filters.event_time.output_watermark import FieldWatermark, Watermarks
-from activebroker.filters.event_time.progress import progress
-from activebroker.filters.event_time.timescale import Time, TimeScale
-from activebroker.filters.runners.results import RunContext
-from activebroker.spark.pipeline.rows import SUPPLIER, Reader, Writer, with_times
+from activebroker.filters import Envelope, Payload
+from activebroker.filters.aligned.evaluator import operator_of
+from activebroker.filters.event_time.operator import Operator, key_function_of
+from activebroker.filters.key_selector import Keys
+from activebroker.filters.partitioned.key_hash import group_of
+from activebroker.filters.runners.join_runner import Parents, branch_prefix
+from activebroker.matching.interest import interest_in
+from activebroker.matching.selection import rows_for
+from activebroker.spark.pipeline.division import Division
+from activebroker.spark.pipeline.rows import BUCKET, groups
 
-BUCKET, AT = "$bucket", "$at"  # the last two columns; a row without `$tie` is only progress
-QUERY_BUCKETS = 32  # stored states have their numbers
-BATCH_BUCKETS = 509
-_STREAM = 1
-_ABOVE = ""  # as the supplier of a row, which has the output watermark of the step above
-
-
-@dataclass(frozen=True, slots=True)
-class Division:
-    """Events with equal `keys`, and of one supplier unless the step is `shared`, share a bucket.
-    With a `scale`, the step gets them in the order of the field `time`."""
-
-    keys: tuple[str, ...]
-    shared: bool
-    scale: TimeScale | None = None
-    time: str | None = None
-    layout: str = ""  # what must not change between two runs of a query
-
-    @property
-    def at_type(self) -> pa.DataType:
-        return pa.int64() if self.scale is None else pa.from_numpy_dtype(self.scale.dtype)
+PACKED = pa.schema([(BUCKET, pa.int32()), ("rows", pa.binary())])
+UNWANTED = -1  # the bucket of a row that only advances time
 
 
 class Divider:
-    """`buckets` is their number. With `tells`, each bucket learns the newest times of all."""
+    """For the events of one `inlet` of a step. `buckets` is their number."""
 
     def __init__(
-        self, division: Division, writer: Writer, schema: pa.Schema, buckets: int, tells: bool
+        self, division: Division, inlet: int, buckets: int, payload: Payload, envelope: Envelope
     ) -> None:
-        self._division, self._writer, self._schema = division, writer, schema
-        self._buckets, self._tells = buckets, tells and bool(division.keys)
-        self._newest: dict[str, Time] = {}
+        self._division, self._inlet, self._buckets = division, division.inlets[inlet], buckets
+        self._payload: Any = Parents(payload).of(branch_prefix(self._inlet.parent))[1]
+        self._hash = _hash if division.has_first_hash else any_hash
+        self._keys: Keys | None = None
+        self._interest = None
+        if division.aligned and envelope.tracking and (division.stamps or division.tells):
+            self._interest = interest_in(envelope.predicate, envelope.input)
 
-    def rows(self, batch: Batch) -> pa.RecordBatch:
-        division = self._division
-        hashes = np.full(len(batch), 0 if division.shared else _hash(batch.supplier), np.int64)
-        for key in division.keys:
-            hashes = (hashes * 31 + _hashes(batch, key)) % 2**32
+    def columns(self, batch: Batch, suppliers: pa.Array) -> tuple[pa.Array, pa.Array]:
+        """`$bucket` and `$at`."""
+        division, keys = self._division, self._inlet.keys
+        hashes = np.zeros(len(batch), np.int64) if division.shared else self._coded(suppliers)
+        for own in [self._computed(batch)] if keys is None else (self._of(batch, e) for e in keys):
+            hashes = (hashes * 31 + own) % 2**32
         at = pa.nulls(len(batch), division.at_type)
         if division.scale is not None:
-            times, valid = division.scale.read(batch, division.time)
+            times, valid = division.scale.read(batch, self._inlet.time)
             at = pa.array(times, division.at_type, mask=None if valid is None else ~valid)
-            if (newest := pc.max(at).as_py()) is not None:
-                self._newest[batch.supplier] = max(newest, self._newest.get(batch.supplier, newest))
-        return self._writer.rows(batch, pa.array(hashes % self._buckets, pa.int32()), at)
+            if (grid := division.slices) is not None:
+                hashes += grid.last(np.clip(at.fill_null(0).to_numpy(), *grid.reach))
+        hashes %= self._buckets
+        if self._interest is not None and (wanted := rows_for(batch, self._interest)) is not None:
+            hashes[np.setdiff1d(np.arange(len(batch)), wanted)] = UNWANTED
+        return pa.array(hashes, pa.int32()), at
 
-    def progress(self, above: Watermarks = ()) -> Iterator[pa.RecordBatch]:
-        """Rows with the newest times, and with the output watermark of the step above."""
-        division, times = self._division, dict(self._newest) if self._tells else {}
-        for each in (each for each in above if each.field == division.time):
-            if division.scale and (time := time_of(each, division.scale)) is not None:
-                times[_ABOVE] = time
-        buckets = range(1 if division.shared and not division.keys else self._buckets)
-        for supplier, time in times.items():
-            rows = ({SUPPLIER: supplier, BUCKET: each, AT: time} for each in buckets)
-            yield pa.RecordBatch.from_pylist(list(rows), self._schema)
+    def _of(self, batch: Batch, key: str) -> np.ndarray:
+        if (path := find_path(batch.type, key)) is None:
+            return self._hashes([None] * len(batch))
+        if path.is_column and path.kind is not None:
+            column = path.column(batch.columns)
+            if column.type in (pa.string(), pa.int64(), pa.date32()) and not path.kind.metadata:
+                return self._coded(column)
+        return self._hashes(path.values(batch))
 
+    def _computed(self, batch: Batch) -> np.ndarray:
+        """The step itself reports an event whose key cannot be computed."""
+        payload, batch = self._payload, self._payload.own(batch)
+        if issubclass(payload.cls, Operator):
+            function = key_function_of(operator_of(payload), self._inlet.parent)
+            assert function is not None
+            return self._hashes(function.keys(batch, lambda error: None))
+        self._keys = self._keys or Keys(payload.cls, payload.input, payload.make)
+        _, events, unreadable = batch.read()
+        found = self._keys.read(events)
+        by_event = dict(zip(map(id, found.events), found.keys, strict=True))
+        keys = [by_event.get(id(event)) for event in events]
+        for each in unreadable:
+            keys.insert(each.row, None)
+        return self._hashes(keys)
 
-def _hashes(batch: Batch, key: str) -> np.ndarray:
-    if (path := find_path(batch.type, key)) is None:
-        return np.zeros(len(batch), np.int64)
-    if path.is_column and path.kind is not None:
-        column = path.column(batch.columns)
-        if column.type in (pa.string(), pa.int64()) and not path.kind.metadata:
-            coded = column.dictionary_encode("encode")
-            distinct = np.fromiter(map(_hash, coded.dictionary.to_pylist()), np.int64)
-            found: np.ndarray = distinct[coded.indices.to_numpy()]
-            return found
-    return np.fromiter(map(_hash, path.values(batch)), np.int64, len(batch))
+    def _coded(self, column: pa.Array) -> np.ndarray:
+        coded = column.dictionary_encode("encode")
+        found: np.ndarray = self._hashes(coded.dictionary.to_pylist())[coded.indices.to_numpy()]
+        return found
+
+    def _hashes(self, values: Iterable[object]) -> np.ndarray:
+        return np.fromiter(map(self._hash, values), np.int64)
 
 
 def _hash(value: object) -> int:
     """Equal for equal values, in any process. Stored states depend on it."""
     if isinstance(value, str):
         return zlib.crc32(value.encode(errors="surrogatepass"))
-    if isinstance(value, int | float | Decimal):
+    if isinstance(value, int | float | Decimal | Fraction):
         return hash(value) * 2654435761 % 4294967291 if value == value else 0
     if isinstance(value, datetime):
         return int(value.timestamp()) % 2**32 if value.tzinfo else _hash(value.isoformat())
     return zlib.crc32(value) if isinstance(value, bytes) else 0
 
 
-class Feeder:
-    """Gives a runner rows that are sorted by `$at`, or else in their channel's order."""
+def any_hash(value: object) -> int:
+    """The same for more types. It also spreads whole hours and round numbers."""
+    value = value.item() if isinstance(value, np.generic) else value
+    if isinstance(value, str | int | float | Decimal | Fraction):
+        return zlib.crc32(b"%d" % _hash(value))
+    try:
+        return group_of(value, 2**32)
+    except InvalidFilter:  # its equality is not known
+        return 0
 
-    def __init__(self, division: Division, reader: Reader, runner: FilterRunner, whole: bool):
-        self._division, self._reader, self._runner = division, reader, runner
-        self._whole = whole  # no later row is before these
-        self._suppliers: dict[str, None] = {}
 
-    def take(self, rows: pa.RecordBatch) -> Iterator[RunResult]:
-        if not isinstance(self._runner, AlignedRunner):
-            yield self._runner.run(list(self._reader.batches(rows)))
-            return
-        is_event = rows.column("$tie").is_valid()
-        events, told = rows.filter(is_event), rows.filter(pc.invert(is_event))
-        # Its aligner merges the suppliers again.
-        events = events.take(pc.sort_indices(events.column(SUPPLIER)))
-        items = [self._timed(each) for each in self._reader.batches(events)]
-        newest = dict(zip(told.column(SUPPLIER).to_pylist(), told[AT].to_pylist(), strict=True))
-        facts = Facts()
-        if newest.pop(_ABOVE, None) is not None:
-            least = pc.min(told[AT].filter(pc.equal(told[SUPPLIER], _ABOVE))).as_py()
-            value = as_sent(self._runner.timing.scale.value(least))
-            facts = Facts(above=(FieldWatermark(self._division.time or "", value),))
-        if self._whole and self._division.shared and (last := pc.max(rows[AT])).is_valid:
-            # A supplier that has fallen silent must not keep the others' rows in memory.
-            self._suppliers |= dict.fromkeys([*newest, *(each.supplier for each in items)])
-            if self._runner.timing.watermark.max_jump is None:
-                newest = dict.fromkeys(self._suppliers, last.as_py())
-        items += (progress(name, 0, 0, time) for name, time in newest.items())
-        while True:
-            spans = [(each.supplier, (_STREAM, 0)) for each in items]
-            yield (result := self._runner.run(items, RunContext(spans, facts)))
-            if result.standing is None or not result.standing.more or result.stopped:
-                return
-            items = []
+def by_bucket(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """A state of Spark's has the types of pandas, so it gets its rows as bytes."""
+    for rows in filter(len, batches):
+        parts = {bucket: written_ipc(rows.take(own)) for bucket, own in groups(rows[BUCKET])}
+        yield pa.record_batch([list(parts), list(parts.values())], schema=PACKED)
 
-    def _timed(self, batch: Batch) -> Batch:
-        scale, field = self._division.scale, self._division.time
-        return batch if scale is None else with_times(batch, scale.read(batch, field)[0])
+
+def merged(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """Packed rows, as one for each bucket."""
+    if blobs := [each.as_py() for batch in batches for each in batch.column(1)]:
+        yield from by_bucket(unpacked(blobs).combine_chunks().to_batches())
+
+
+def unpacked(blobs: Iterable[bytes]) -> pa.Table:
+    return pa.concat_tables(map(read_ipc, blobs), promote_options="permissive")
+
+
+def written_ipc(*batches: pa.RecordBatch) -> bytes:
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, batches[0].schema) as writer:
+        for batch in batches:
+            writer.write_batch(batch)
+    written: bytes = sink.getvalue().to_pybytes()
+    return written
+
+
+def read_ipc(data: bytes) -> pa.Table:
+    return pa.ipc.open_stream(data).read_all()

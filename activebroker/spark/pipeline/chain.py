@@ -11,97 +11,111 @@ from uuid import UUID, uuid4
 
 import msgspec
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from activebroker.core.errors import FilterStopped, shortened
+from activebroker.core.errors import FilterStopped, PayloadRefused, shortened
 from activebroker.events import Batch
 from activebroker.filters import Envelope, Failure, FilterRunner, Payload, RunResult, unpack
+from activebroker.filters.aligned.evaluator import inputs_of
+from activebroker.filters.aligned.result_times import time_of
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.event_time.output_watermark import Watermarks
 from activebroker.filters.event_time.progress import is_progress
 from activebroker.node.execution.executor import python_runner
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.spark.dataframe.broadcast import kept_in_worker
-from activebroker.spark.dataframe.checkpoints import state_of
+from activebroker.spark.dataframe.checkpoints import read_state, state_of
 from activebroker.spark.dataframe.frame import SKIP
-from activebroker.spark.dataframe.keyed_streams import read_ipc, stored, written_ipc
 from activebroker.spark.dataframe.streams import alone
-from activebroker.spark.pipeline.buckets import (
-    AT,
-    BATCH_BUCKETS,
-    BUCKET,
-    QUERY_BUCKETS,
-    Divider,
-    Division,
-    Feeder,
-)
-from activebroker.spark.pipeline.rows import SEQ, SUPPLIER, TIE, TIME, Reader, Writer, with_times
+from activebroker.spark.pipeline.buckets import Divider, by_bucket, read_ipc, unpacked, written_ipc
+from activebroker.spark.pipeline.division import Division
+from activebroker.spark.pipeline.feeder import Feeder, RankedRunner
+from activebroker.spark.pipeline.keyless import opened_at_start
+from activebroker.spark.pipeline.rows import AT, BUCKET, SUPPLIER, TIE, Reader, Writer, in_order
+from activebroker.spark.pipeline.stamps import ABOVE, NUMBER, RANK, stamp_fields, stamped, used
 
 log = logging.getLogger(__name__)
 FAILURE = pa.schema(
     [(name, pa.string()) for name in ("channel", "filter", "error", "traceback", "content")]
     + [("count", pa.int64())]
 )
-PACKED = pa.schema([(BUCKET, pa.int32()), ("rows", pa.binary())])
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A filter, and the name of its channel. Only one with state has a `division`."""
+    """A filter, and the name of its channel. Only one with state has a `division`. One with a
+    `prefix` is a branch of a join or a union: it only puts that before the names of suppliers."""
 
     name: str
-    envelope: Envelope
+    envelope: Envelope = field(compare=False)
     key: bytes = field(repr=False)
-    division: Division | None = None
+    division: Division | None = field(default=None, compare=False)
+    prefix: str = ""
+    is_blind: bool = False  # it has no state, and cannot see the header of an event
     id: UUID = field(default_factory=uuid4)
 
 
 @dataclass(frozen=True, slots=True)
+class Target:
+    """The step with state that a chain feeds, by which of its inlets, in how many buckets."""
+
+    link: Link
+    division: Division
+    inlet: int
+    buckets: int
+
+
+@dataclass(frozen=True)
 class Chain:
-    """The `links` run over the columns `names` of the channel `source`. Only the first may have
-    state. The result has the `schema`, divided for the `following` step if there is one; if it
-    `shows_failures`, it is what the last link has failed on. `lost` counts by channel."""
+    """The `links` run over rows of the channel `source`, with the fields `names` for each parent.
+    Only the first may have state. The result has the `schema`; if that is `FAILURE`, it is what the
+    last link has failed on. `lost` counts by channel, except for those that are `counted` already.
+    """
 
     source: str
-    names: tuple[str, ...]
+    names: tuple[tuple[str, ...], ...]
     ours: bool
     links: tuple[Link, ...]
     reader: Link  # its filter has the type of the rows: the first link, or else the next step
     schema: pa.Schema
-    following: Link | None
-    lost: Any
-    skip: bool
-    streams: bool
-    shows_failures: bool
+    target: Target | None = None
+    lost: Any = None
+    skip: bool = False
+    counted: frozenset[str] = frozenset()
+
+    def start(self) -> ChainRun:
+        return ChainRun(self)
 
     def whole(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """A partition, or its share of a micro-batch."""
-        run = _Run(self, whole=True)
+        run = self.start()
         try:
-            for rows in batches:
-                yield from run.take(rows)
-            yield from run.end()
+            yield from self._sent(run.all(batches))
         finally:
             run.close()
-
-    def packed(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """A state of Spark's has the types of pandas, so it gets its rows as bytes."""
-        return _by_bucket(self.whole(batches))
 
     def step(self, frames: Iterator[Any], state: Any) -> Iterator[Any]:
         """One bucket in one micro-batch."""
         import pandas as pd
 
-        link, run = self.links[0], _Run(self, whole=False)
-        assert link.division is not None
-        runner, layout = run.runners[0], link.division.layout
+        link, run = self.links[0], self.start()
+        division = link.division
+        assert division is not None
+        buckets, runner = division.setting.buckets, run.runners[0]
+        layout = f"{buckets} buckets " * bool(buckets) + division.layout
         if state.exists:
-            runner.restore(stored(bytes(state.get[0]), link.name, layout)[0])
-        table = pa.concat_tables(read_ipc(each) for frame in frames for each in frame["rows"])
-        by = [(name, "ascending") for name in order_of(link.division)]
-        (rows,) = table.take(pc.sort_indices(table, by)).combine_chunks().to_batches()
-        made = [*run.take(rows), *run.progress()]
-        state.update((state_of(runner.snapshot, {}, layout),))
+            try:
+                snapshots, counts = read_state(bytes(state.get[0]), link.name, layout)
+            except PayloadRefused as error:
+                raise alone(error) from None
+            runner.restore(snapshots)
+            run.counts.update(counts)
+        table = unpacked(each for frame in frames for each in frame["rows"])
+        (rows,) = in_order(table, [RANK] if stamp_fields(division) else division.order)
+        made = [*run.take(rows), *run.watermarks()]
+        if division.numbers:
+            told = rows.filter(rows[TIE].is_null()).select([SUPPLIER, NUMBER]).drop_null()
+            run.counts.update(dict(zip(*told.to_pydict().values(), strict=True)))
+        state.update((state_of(runner.snapshot, run.counts, layout),))
         run.close()
         if made:
             yield pd.DataFrame({"rows": [written_ipc(*made)]})
@@ -109,62 +123,77 @@ class Chain:
     def unpacked(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that `step` has made."""
         blobs = (each.as_py() for batch in batches for each in batch.column(0))
-        rows = (each for blob in blobs for each in read_ipc(blob).to_batches())
-        return rows if self.following is None else _by_bucket(rows)
+        return self._sent(each for blob in blobs for each in read_ipc(blob).to_batches())
+
+    def _sent(self, rows: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Stamps need a shuffle first, and progress alone does not."""
+        if (target := self.target) is None or stamp_fields(target.division):
+            return rows
+        rows = stamped(target.division, target.buckets, rows)
+        return by_bucket(rows) if target.division.setting.streams else rows
 
 
-def order_of(division: Division) -> list[str]:
-    return [TIME, SEQ, TIE] if division.scale is None else [AT, SUPPLIER, TIME, SEQ, TIE]
+class ChainRun:
+    """A chain in one task, or for one bucket."""
 
-
-def _by_bucket(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-    for rows in batches:
-        numbers = pc.unique(rows[BUCKET])
-        parts = [written_ipc(rows.filter(pc.equal(rows[BUCKET], each))) for each in numbers]
-        yield pa.RecordBatch.from_arrays([numbers, pa.array(parts, pa.binary())], schema=PACKED)
-
-
-class _Run:
-    def __init__(self, chain: Chain, whole: bool) -> None:
-        self._chain, self._shows_failures = chain, chain.shows_failures
+    def __init__(self, chain: Chain) -> None:
+        self._chain, self._shows_failures = chain, chain.schema == FAILURE
         self._lost, self._first = Counter[str](), dict[str, str]()
         self._failures: list[dict[str, Any]] = []
-        self.runners = [_runner_of(each, chain.skip) for each in chain.links]
-        input = _payload(chain.reader).input
-        self._reader = Reader(chain.source, input, chain.names, chain.ours, self._fail)
+        self.counts = Counter[str]()  # of each supplier's rows in earlier micro-batches
+        self.runners = [self._runner(each) for each in chain.links]
+        inputs = list(inputs_of(payload_of(chain.reader)).values())
+        self._readers = [
+            Reader(chain.source, type, names, chain.ours, self._fail, f"{n}:" * (len(inputs) > 1))
+            for n, (type, names) in enumerate(zip(inputs, chain.names, strict=True))
+        ]
         self._feeder = None
         self._watermarks: Watermarks = ()  # of the first link, in a streaming query
         if chain.links and (division := chain.links[0].division) is not None:
-            self._feeder = Feeder(division, self._reader, self.runners[0], whole)
+            self._feeder = self._feeder_of(division)
         self._name = chain.links[-1].name if chain.links else chain.source
-        output = _payload(chain.links[-1]).output if chain.links else input
-        self._writer = Writer(self._name, output, chain.schema, chain.following is not None)
-        self._divider = None
-        if (following := chain.following) is not None and following.division is not None:
-            buckets = QUERY_BUCKETS if chain.streams else BATCH_BUCKETS
-            # In a batch, only timers and a ttl depend on the times of other keys.
-            tells = chain.streams or not issubclass(_payload(following).cls, Operator)
-            self._divider = Divider(following.division, self._writer, chain.schema, buckets, tells)
+        output = payload_of(chain.links[-1]).output if chain.links else inputs[0]
+        self._writer = Writer(self._name, output, chain.schema, chain.target is not None)
+        if (target := chain.target) is not None:
+            code = payload_of(target.link), target.link.envelope
+            divider = Divider(target.division, target.inlet, target.buckets, *code)
+            self._writer.divide = divider.columns
+            self._writer.prefix = f"{target.inlet}:" * (len(target.division.inlets) > 1)
+
+    def all(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        for rows in filter(len, batches):
+            yield from self.take(rows)
+        for number, runner in enumerate(self.runners):
+            result = self._feeder.end() if self._feeder and not number else runner.end_all()
+            yield from self._pass_on(number + 1, self._output(number, result))
 
     def take(self, rows: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        if self._feeder is None:
-            yield from self._pass_on(0, list(self._reader.batches(rows)))
-        else:
+        reader, links = self._readers[0], self._chain.links
+        if self._feeder is not None:
             for result in self._feeder.take(rows):
-                if self._chain.streams and result.standing is not None:
+                if result.standing is not None:
                     self._watermarks = result.standing.output
-                yield from self._pass_on(1, self._output(0, result))
+                batches = opened_at_start(payload_of(links[0]), self._output(0, result))
+                yield from self._pass_on(1, batches)
+        elif all(each.is_blind for each in links) and len(rows[SUPPLIER].unique()) > 1:
+            # A batch has one supplier. These run as one, and get their headers back afterwards.
+            header, batches = reader.without_header(rows)
+            yield from self._pass_on(0, batches, header)
+        else:
+            yield from self._pass_on(0, list(reader.batches(rows, regroups=True)))
 
-    def end(self) -> Iterator[pa.RecordBatch]:
-        for number, runner in enumerate(self.runners):
-            yield from self._pass_on(number + 1, self._output(number, runner.end_all()))
-        yield from self.progress()
-
-    def progress(self) -> Iterable[pa.RecordBatch]:
-        watermarks = self._watermarks
+    def watermarks(self) -> Iterator[pa.RecordBatch]:
+        """Progress with the output watermarks of the chain, for its target."""
+        watermarks, target = self._watermarks, self._chain.target
+        if target is None or not (division := target.division).aligned or division.scale is None:
+            return
         for link in self._chain.links[1:]:
-            watermarks = link.envelope.copies.carry(watermarks)
-        return () if self._divider is None else self._divider.progress(watermarks)
+            watermarks = link.envelope.copies.carry(watermarks, link.prefix)
+        for each in (e for e in watermarks if e.field == division.inlets[target.inlet].time):
+            name = each.prefix + ABOVE * (not each.stream)
+            row = {SUPPLIER: name, AT: time_of(each, division.scale)}
+            rows = [row | {BUCKET: bucket} for bucket in used(division, target.buckets)]
+            yield pa.RecordBatch.from_pylist(rows, self._chain.schema)
 
     def close(self) -> None:
         for link, runner in zip(self._chain.links, self.runners, strict=True):
@@ -175,25 +204,33 @@ class _Run:
         for name, count in self._lost.items() if self._chain.lost is None else ():
             log.warning("%r has lost %d rows, the first by %s", name, count, self._first[name])
 
-    def _pass_on(self, first: int, batches: list[Batch]) -> Iterator[pa.RecordBatch]:
+    def _runner(self, link: Link) -> FilterRunner:
+        make = _new_runner if link.envelope.batches is None else _model_runner
+        return make(link, self._chain.skip)
+
+    def _feeder_of(self, division: Division) -> Feeder:
+        return Feeder(division, self._readers, self.runners[0])
+
+    def _pass_on(
+        self, first: int, batches: list[Batch], header: pa.RecordBatch | None = None
+    ) -> Iterable[pa.RecordBatch]:
         for number in range(first, len(self.runners)):
-            if batches:
+            if prefix := self._chain.links[number].prefix:
+                batches = [each.of_supplier(prefix + each.supplier) for each in batches]
+            elif batches:
                 batches = self._output(number, self.runners[number].run(batches))
         if self._failures:
             yield pa.RecordBatch.from_pylist(self._failures, FAILURE)
             self._failures = []
         if not self._shows_failures:
-            yield from map((self._divider or self._writer).rows, batches)
+            yield from (self._writer.rows(each, header) for each in batches)
 
     def _output(self, number: int, result: RunResult) -> list[Batch]:
-        link = self._chain.links[number]
         for failure in result.failures:
             self._fail(failure, stops=result.stopped and failure is result.failures[-1])
         for at, failure in enumerate(result.late_samples):  # the first stands for those left out
             self._note(failure, 1 + (result.late - len(result.late_samples)) * (not at))
-        batches = [each for each in result.batches if len(each) and not is_progress(each)]
-        is_operator = link.envelope.alignment is not None and link.envelope.alignment.stream
-        return [_in_order(each, link) for each in batches] if is_operator else batches
+        return [each for each in result.batches if len(each) and not is_progress(each)]
 
     def _fail(self, failure: Failure, stops: bool = False) -> None:
         if stops or not self._chain.skip:
@@ -203,25 +240,16 @@ class _Run:
         self._note(failure, 1)
 
     def _note(self, failure: Failure, count: int) -> None:
-        if not self._shows_failures:
+        if self._shows_failures:
+            if failure.channel == self._name:
+                self._failures.append(msgspec.structs.asdict(failure) | {"count": count})
+        elif failure.channel not in self._chain.counted:
             self._lost[failure.channel] += count
             self._first.setdefault(failure.channel, f"{failure.error}: {failure.content}")
-        elif failure.channel == self._name:
-            self._failures.append(msgspec.structs.asdict(failure) | {"count": count})
-
-
-def _in_order(batch: Batch, link: Link) -> Batch:
-    """The results of all buckets come in the order of their ends, or of their own times."""
-    division, payload = link.division, _payload(link)
-    assert division is not None and division.scale is not None
-    if payload.input == payload.output:
-        return with_times(batch, division.scale.read(batch, division.time)[0])
-    has_end = "end" in batch.type.schema.names
-    return with_times(batch, division.scale.read(batch, "end")[0]) if has_end else batch
 
 
 @kept_in_worker(64)
-def _payload(link: Link) -> Payload:
+def payload_of(link: Link) -> Payload:
     return unpack(link.envelope, link.key)
 
 
@@ -229,12 +257,9 @@ def _new_runner(link: Link, skip: bool) -> FilterRunner:
     envelope = link.envelope if skip else msgspec.structs.replace(link.envelope, on_error="stop")
     if envelope.reads:  # a batch has one reader here: its fields cost less than events to share
         envelope = msgspec.structs.replace(envelope, only_looks=False)
-    spec = StageSpec(1, link.name, "python", envelope, owner="")
-    return python_runner(_payload(link), envelope, spec)
+    if issubclass((payload := payload_of(link)).cls, Operator):
+        return RankedRunner(payload, envelope, link.name)
+    return python_runner(payload, envelope, StageSpec(1, link.name, "python", envelope, owner=""))
 
 
 _model_runner = kept_in_worker(8)(_new_runner)  # for its later partitions and micro-batches
-
-
-def _runner_of(link: Link, skip: bool) -> FilterRunner:
-    return (_new_runner if link.envelope.batches is None else _model_runner)(link, skip)

@@ -13,9 +13,11 @@ from activebroker.filters.shipping.each import pack_each
 from activebroker.spark.dataframe.broadcast import broadcast_tables
 from activebroker.spark.dataframe.frame import Frame
 from activebroker.spark.dataframe.streams import KEY, skips
+from activebroker.spark.pipeline.division import Setting
 from activebroker.spark.pipeline.losses import Losses
 from activebroker.spark.pipeline.plan import Plan, Rows
 from activebroker.spark.pipeline.rows import TEXT
+from activebroker.spark.pipeline.serial import Serial
 from activebroker.spark.pipeline.steps import Step
 from activebroker.spark_engine.jvm.session import require_extra
 
@@ -55,7 +57,10 @@ def apply_each(
     tables = broadcast_tables(filters, envelope, df.sparkSession)
     output = match_type(type, any(map(metadata_of, filters.values())))
     rows = Rows.given("DataFrame", df, type, supplier, order_by)
-    step = Step.of("rules", rows.channel, filters, (type, output), envelope, KEY)
+    setting = Setting(streams=df.isStreaming)
+    step = Step.of("rules", rows.channel, filters, (type, output), envelope, KEY, setting)
+    if step.link.division is not None:
+        Serial().note("rules", step.link.division.serial)
     counter = None if lost is None else _Total(lost)
     plan = Plan({rows.channel: lambda ordered: rows}, {"rules": step}, tables, counter, skip)
     return plan.frame("rules")

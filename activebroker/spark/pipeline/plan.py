@@ -6,131 +6,28 @@ A step is native where `apply` needs no Python for it. Other steps are gathered,
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cache, reduce
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
-import pyarrow as pa
-
 from activebroker import windows
-from activebroker.core.errors import ActiveBrokerError, EventRefused, InvalidArgument, suggestion
-from activebroker.events import EventType
-from activebroker.filters import FilterSpec, analyse, pack
-from activebroker.filters.filter import Everything
-from activebroker.spark.dataframe.apply import applied, wanted_rows
-from activebroker.spark.dataframe.broadcast import with_tables
-from activebroker.spark.dataframe.conversions import converted, would_change
-from activebroker.spark.dataframe.frame import (
-    Frame,
-    column,
-    contents,
-    given_column,
-    is_missing,
-    quoted,
-    required,
-    schema_of,
-)
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.spark.dataframe.apply import applied
+from activebroker.spark.dataframe.frame import Frame, column, quoted, schema_of
 from activebroker.spark.dataframe.lifted import presented
-from activebroker.spark.dataframe.operators import with_state
-from activebroker.spark.dataframe.streams import KEY
-from activebroker.spark.pipeline.buckets import AT, BUCKET
-from activebroker.spark.pipeline.chain import FAILURE, PACKED, Chain, Link, order_of
-from activebroker.spark.pipeline.rows import HEADER, SEQ, SUPPLIER, TEXT, TIME, names_of
-from activebroker.spark.pipeline.steps import Step, check_type
-from activebroker.spark_engine.jobs import executors
-from activebroker.spark_engine.jobs.columns import arrow_of
+from activebroker.spark.pipeline.assembly import Assembly, united
+from activebroker.spark.pipeline.chain import FAILURE
+from activebroker.spark.pipeline.inputs import Branches, Pending, Rows, numbered, row_schema
+from activebroker.spark.pipeline.native_joins import joined
+from activebroker.spark.pipeline.rows import SEQ, SUPPLIER, TEXT, TIE, TIME, names_of
+from activebroker.spark.pipeline.steps import Step
 from predicate_extract.backends.truth import Unfaithful
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame
 
-log = logging.getLogger(__name__)
-NAMELESS = "(none)"
-_JSON_TIMES = {
-    "ignoreNullFields": "false",
-    "timeZone": "UTC",
-    "timestampFormat": "yyyy-MM-dd'T'HH:mm:ss.SSSSSSXXX",
-    "timestampNTZFormat": "yyyy-MM-dd'T'HH:mm:ss.SSSSSS",
-}
-
-
-@dataclass(frozen=True)
-class Rows:
-    """The events of a channel in a DataFrame, perhaps with a part of the header. Without `$seq`,
-    their order is the DataFrame's. If they are not `ours`, they may not fit the type. The `rest`
-    are more events: those that a native step has left to Python."""
-
-    channel: str
-    df: DataFrame
-    type: EventType
-    ours: bool = False
-    rest: tuple[_Pending, ...] = ()
-
-    @classmethod
-    def given(
-        cls,
-        channel: str,
-        df: DataFrame,
-        type: EventType,
-        supplier: str | Column | None = None,
-        order_by: str | Column | None = None,
-    ) -> Rows:
-        """A user's rows. Raises InvalidArgument, and as `Frame.event_type` does."""
-        from pyspark.sql import functions as f
-
-        check_type(channel, type)
-        header = []
-        for name in (supplier, order_by) if df.columns == [TEXT] else ():
-            if isinstance(name, str) and name != TEXT:
-                raise InvalidArgument(
-                    f"The rows of {channel!r} are text, without a column {name!r}. Give an "
-                    f"expression, such as get_json_object('{TEXT}', '$.{name}').cast('long')."
-                )
-        if supplier is not None:
-            name = given_column(df, supplier).cast("string")
-            header.append(f.when(f.length(name) > 0, name).otherwise(NAMELESS).alias(SUPPLIER))
-        if order_by is not None:
-            header.append(_as_number(df, given_column(df, order_by)).alias(SEQ))
-        if type.untyped:
-            is_text = df.dtypes == [(TEXT, "string")]
-            text = column(TEXT) if is_text else f.to_json(f.struct("*"), _JSON_TIMES)
-            df = df.filter(f.trim(text).isNull() | (f.trim(text) != "")) if is_text else df
-            return cls(channel, df.select(*header, text.alias(TEXT)), type)
-        defaults = [
-            name for name in type.defaults if name in type.schema.names and name not in df.columns
-        ]
-        if defaults:
-            raise EventRefused(
-                f"The DataFrame for {channel!r} has no column {defaults[0]!r}. Add it, with the "
-                f"field's default.{suggestion(defaults[0], df.columns)}"
-            )
-        Frame.of(df).event_type(type.cls)
-        return cls(channel, df.select(*header, *map(quoted, type.schema.names)), type)
-
-
-def _as_number(df: DataFrame, order: Column) -> Column:
-    from pyspark.sql import functions as f
-
-    kind = df.select(order).schema[0].dataType.typeName()
-    if kind in ("timestamp", "timestamp_ntz", "date"):
-        return f.timestampdiff("MICROSECOND", f.lit("1970-01-01").cast(kind), order)
-    if kind in ("byte", "short", "integer", "long"):
-        return order.cast("long")
-    raise InvalidArgument(
-        f"order_by is a column of integers or timestamps, not of the type {kind}: cast it. A batch "
-        "may be sorted with orderBy instead, by any columns."
-    )
-
-
-@dataclass(frozen=True)
-class _Pending:
-    """Steps that have yet to run over some rows. If the first has state, `before` feeds it."""
-
-    before: Rows | _Pending
-    steps: tuple[Step, ...] = ()
+__all__ = ["Plan", "Rows", "row_schema"]
 
 
 class Plan:
@@ -146,7 +43,8 @@ class Plan:
     ) -> None:
         """An input is told whether the order of its rows matters."""
         self._inputs = {name: cache(each) for name, each in inputs.items()}
-        self._steps, self._tables, self._lost, self._skip = steps, tables, lost, skip
+        self._steps, self._lost, self._skip = steps, lost, skip
+        self._assembly = partial(Assembly, tables, lost, skip)
         self._planned = cache(self._plan)
 
     def frame(self, channel: str) -> DataFrame:
@@ -166,48 +64,91 @@ class Plan:
         Unless they are `ordered`, they have no header, and native steps stay native. Rows that no
         step has rebuilt are then not `ours`: they have the input's column types, and are unchecked.
         """
-        pending = self._planned(channel, ordered, True)
-        if ordered or pending.steps or not isinstance(pending.before, Rows):
-            return self._run(pending, header=ordered)
-        rows = self._whole(pending.before, names := names_of(pending.before.type))
+        branches = self._planned(channel, ordered, True)
+        if ordered or (rows := _bare(branches)) is None:
+            return self._assembly().rows(branches, header=ordered)
+        rows = self._assembly().whole(rows, names := names_of(rows.type))
         return replace(rows, df=rows.df.select(*map(quoted, names)))
+
+    def sortable(self, channel: str) -> Rows:
+        """As `rows`, but a native window stays native."""
+        from pyspark.sql import functions as f
+
+        step = self._steps.get(channel)
+        is_window = step is not None and type(step.filter) is windows.Aggregate
+        if not is_window or (rows := _bare(self._planned(channel, False, True))) is None:
+            return self.rows(channel)
+        seq, tie = (f.monotonically_increasing_id().alias(each) for each in (SEQ, TIE))
+        header = (
+            f.lit(windows.Aggregate.__name__).alias(SUPPLIER),
+            column(SEQ).alias(TIME),
+            seq,
+            tie,
+        )
+        df = numbered(rows.df, [column("end")])
+        return replace(rows, df=df.select(*header, *map(quoted, names_of(rows.type))))
 
     def failures(self, channel: str) -> DataFrame:
         """The rows on which a step has failed, or those of an input that do not fit its type."""
-        pending = self._planned(channel, False, False)
-        return self._map(pending, names_of(_type_of(pending)), FAILURE, None)
+        assembly, branches = self._assembly(), self._planned(channel, False, False)
+        return united(assembly.run(each, names_of(each.type), FAILURE) for each in branches)
 
-    def _plan(self, channel: str, ordered: bool, native: bool) -> _Pending:
-        """`ordered`: a step below needs the header. `native`: this one may be Spark's own."""
+    def _plan(self, channel: str, ordered: bool, native: bool) -> Branches:
+        """`ordered`: a step below needs the header. `native`: this one may be Spark's own, or be
+        run in halves."""
         if (step := self._steps.get(channel)) is None:
-            return _Pending(self._inputs[channel](ordered))
-        if native and (rows := self._native(step, ordered)) is not None:
-            return _Pending(rows)
-        has_state = step.link.division is not None
-        above = self._planned(step.parent, ordered or has_state, True)
-        if has_state:
-            return _Pending(above, (step,))
-        if isinstance(above.before, Rows) and above.before.rest:  # Python gets all rows anyway
+            return (Pending(self._inputs[channel](ordered)),)
+        make = self._native_of_several if step.inlets else self._native
+        if native and (rows := make(step, ordered)) is not None:
+            return (Pending(rows),)
+        if step.link.division is None:
+            return tuple(e for own in step.inlets or [step] for e in self._after(own, ordered))
+        parents = tuple(self._after(each, True) for each in step.inlets)
+        parents = parents or (self._planned(step.parent, True, True),)
+        for each in step.halves if native and step.halves else [step]:
+            parents = ((Pending(parents, (each,)),),)
+        return parents[0]
+
+    def _after(self, step: Step, ordered: bool) -> Branches:
+        """The events of a step without state, which runs in Python."""
+        above = self._planned(step.parent, ordered, True)
+        if (rows := _bare(above)) is not None and rows.rest:  # Python gets all rows anyway
             above = self._planned(step.parent, ordered, False)
-        return replace(above, steps=(*above.steps, step))
+        return tuple(each.then(step) for each in above)
+
+    def _native_of_several(self, step: Step, ordered: bool) -> Rows | None:
+        from pyspark.sql import functions as f
+
+        found = [] if ordered else [self._planned(e.parent, False, True) for e in step.inlets]
+        if len(sides := list(filter(None, map(_bare, found)))) < len(step.inlets):
+            return None
+        if step.link.division is not None:
+            return None if any(each.rest for each in sides) else joined(step, sides)
+        parts, rest = [], list[Pending]()
+        for rows, branch in zip(sides, step.inlets, strict=True):
+            supplier = f.concat(f.lit(branch.link.prefix), rows.supplier).alias(SUPPLIER)
+            parts.append(rows.df.select(supplier, *map(quoted, names_of(rows.type))))
+            rest += (each.then(branch) for each in rows.rest)
+        if len({each.ours for each in sides}) > 1 or len({str(each.dtypes) for each in parts}) > 1:
+            return None
+        return Rows(step.link.name, united(parts), step.output, sides[0].ours, tuple(rest))
 
     def _native(self, step: Step, ordered: bool) -> Rows | None:
-        envelope = step.link.envelope
+        envelope, division = step.link.envelope, step.link.division
         is_window = type(step.filter) is windows.Aggregate
         is_exact = envelope.exact or (bool(envelope.transform or is_window) and not ordered)
         if not is_exact or step.input.untyped or envelope.tables or envelope.several:
             return None
-        if is_window and _depends_on_order(step.filter):
-            return None
-        if not is_window and step.link.division is not None:
-            return None
-        above = self._planned(step.parent, ordered, True)
-        if above.steps and not is_window:
-            return None  # it runs on columns in the same function
-        rows = self._run(above, step.needs(())) if above.steps else above.before
-        assert isinstance(rows, Rows)
+        if division is not None:
+            is_sorted = is_window and division.by_time and not division.setting.streams
+            if not is_sorted or _depends_on_order(step.filter):
+                return None
+        rows = _bare(above := self._planned(step.parent, ordered, True))
         if is_window:
-            rows = self._whole(rows, step.needs(()))
+            assembly, names = self._assembly(), step.needs(())
+            rows = assembly.rows(above, names) if rows is None else assembly.whole(rows, names)
+        elif rows is None:
+            return None  # it runs on columns in the same function
         elif SUPPLIER in rows.df.columns and not envelope.exact:
             return None  # the steps below may read it
         df, unsure = rows.df, list["DataFrame"]()
@@ -223,69 +164,9 @@ class Plan:
             return None
         if unsure and (ordered or Frame.of(df).lifted):
             return None
-        rest = *rows.rest, *(_Pending(replace(rows, df=each, rest=())) for each in unsure)
-        rest = tuple(replace(each, steps=(*each.steps, step)) for each in rest)
+        rest = *rows.rest, *(Pending(replace(rows, df=each, rest=())) for each in unsure)
+        rest = tuple(each.then(step) for each in rest)
         return Rows(step.link.name, made, step.output, not envelope.exact or rows.ours, rest)
-
-    def _whole(self, rows: Rows, names: tuple[str, ...]) -> Rows:
-        """With their `rest`, and perhaps with only these fields."""
-        if not rows.rest:
-            return rows
-        columns = [quoted(each) for each in (SUPPLIER, *names) if each in rows.df.columns]
-        parts = (self._run(each, names).df.select(*columns) for each in rows.rest)
-        df = reduce(lambda one, other: one.union(other), parts, rows.df.select(*columns))
-        return Rows(rows.channel, df, rows.type, rows.ours)
-
-    def _run(
-        self, pending: _Pending, names: tuple[str, ...] | None = None, header: bool = True
-    ) -> Rows:
-        type = _type_of(pending)
-        names = names or names_of(type)
-        schema = _schema(type, names)
-        schema = schema if header else pa.schema(list(schema)[len(HEADER) :])
-        df = self._map(pending, names, schema, None)
-        return Rows(_name_of(pending), df, type, ours=True)
-
-    def _map(
-        self, pending: _Pending, names: tuple[str, ...], schema: pa.Schema, following: Step | None
-    ) -> DataFrame:
-        """Run the steps. `names` are the fields that are needed of their output."""
-        before, steps = pending.before, pending.steps
-        for step in reversed(steps):
-            names = names_of(step.input) if schema is FAILURE else step.needs(names)
-        if isinstance(before, Rows):
-            first = steps[0] if steps else following
-            df = _for_python(self._whole(before, names), names, first)
-        else:
-            first = steps[0]
-            df = self._map(before, names, _schema(first.input, names, first), first)
-        executors.check(df.sparkSession)
-        chain = Chain(
-            _name_of(before),
-            names,
-            not isinstance(before, Rows) or before.ours,
-            tuple(each.link for each in steps),
-            _reader_of(_type_of(before)) if first is None else first.link,
-            schema,
-            None if following is None else following.link,
-            self._lost,
-            self._skip,
-            df.isStreaming,
-            schema is FAILURE,
-        )
-        result = schema_of(PACKED if df.isStreaming and following else schema, nullable=True)
-        if isinstance(before, Rows):
-            run = chain.packed if df.isStreaming and following else chain.whole
-            return df.mapInArrow(with_tables(self._tables, run), result)
-        if df.isStreaming:
-            made = with_state(df, BUCKET, with_tables(self._tables, chain.step))
-            return made.mapInArrow(chain.unpacked, result)
-        assert first is not None and first.link.division is not None
-        # With a number, so that Spark does not merge small partitions whose work is heavy.
-        count = int(df.sparkSession.conf.get("spark.sql.shuffle.partitions"))
-        df = df.repartition(count, column(BUCKET))
-        df = df.sortWithinPartitions(*map(column, order_of(first.link.division)))
-        return df.mapInArrow(with_tables(self._tables, chain.whole), result)
 
 
 @dataclass(frozen=True)
@@ -307,56 +188,6 @@ def _depends_on_order(window: Any) -> bool:
     return any(isinstance(e, windows.First | windows.Last) for e in window.aggregates.values())
 
 
-def _type_of(rows: Rows | _Pending) -> EventType:
-    if isinstance(rows, Rows):
-        return rows.type
-    return rows.steps[-1].output if rows.steps else _type_of(rows.before)
-
-
-def _name_of(rows: Rows | _Pending) -> str:
-    if isinstance(rows, Rows):
-        return rows.channel
-    return rows.steps[-1].link.name if rows.steps else _name_of(rows.before)
-
-
-def row_schema(type: EventType, names: tuple[str, ...] | None = None) -> pa.Schema:
-    """The header, and some fields."""
-    fields = [pa.field(TEXT, pa.string())] if type.untyped else list(type.schema)
-    own = (each for each in fields if names is None or each.name in names)
-    return pa.schema(arrow_of(schema_of([*HEADER, *own], nullable=True)))
-
-
-def _schema(type: EventType, names: tuple[str, ...], following: Step | None = None) -> pa.Schema:
-    schema = row_schema(type, names)
-    if following is None or (division := following.link.division) is None:
-        return schema
-    return pa.schema([*schema, (BUCKET, pa.int32()), (AT, division.at_type)])
-
-
-def _reader_of(type: EventType) -> Link:
-    """A class reaches the executors only with a filter."""
-    spec = FilterSpec.of(Everything)
-    return Link("", pack(spec, type, analyse(spec, type), key=KEY), KEY)
-
-
-def _for_python(rows: Rows, names: tuple[str, ...], first: Step | None) -> DataFrame:
-    """The header and the columns `names`, of the rows that matter to a step."""
-    from pyspark.sql import functions as f
-
-    from predicate_extract.backends.sql import where
-
-    df, type = rows.df, rows.type
-    moves_time = first is not None and df.isStreaming and first.link.envelope.tracking
-    if first is not None and not (type.untyped or moves_time):
-        with suppress(ActiveBrokerError):
-            (frame := Frame.of(df)).event_type(type.cls)
-            schema = frame.meant(type)
-            misfits = [is_missing(path) for path in required(type, schema) if path[0] in names]
-            misfits += (would_change(*each) for each in converted(schema) if each[0][0] in names)
-            if (
-                wanted := wanted_rows(where(first.predicate, schema, "spark"), misfits)
-            ) is not None:
-                df = df.filter(wanted)
-    supplier = column(SUPPLIER) if SUPPLIER in df.columns else f.lit(rows.channel).alias(SUPPLIER)
-    header = (column(each) for each in (TIME, SEQ) if each in df.columns)
-    return df.select(supplier, *header, *contents(df, names))
+def _bare(branches: Branches) -> Rows | None:
+    """The events of a channel, if no step is pending."""
+    return None if branches[1:] else branches[0].rows

@@ -11,23 +11,30 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import islice
+from typing import Any
 
 import msgspec
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from activebroker.core.decoding import json_decoder
 from activebroker.core.errors import EventRefused
 from activebroker.events import JSON, Batch, EventType, Origin, from_table, sketch
 from activebroker.events.batch import int_column
 from activebroker.events.columns.piecewise import piecewise
+from activebroker.events.small_batch import Ints
 from activebroker.filters import Failure
+from activebroker.filters.runners.output_order import FEW
 from activebroker.spark.dataframe.streams import alone, runs
 from activebroker.spark_engine.jobs.columns import reshape
 from predicate_extract.algebra import projection
 
 SUPPLIER, TIME, SEQ, TIE = "$supplier", "$time", "$seq", "$tie"
 HEADER = pa.schema([(SUPPLIER, pa.string()), *((name, pa.int64()) for name in (TIME, SEQ, TIE))])
+BUCKET, AT = "$bucket", "$at"  # on the way to a step with state; `$at` is the time on its scale
+ORDER = "$order"  # with a number, the columns that stand for `$seq` in a query of `apply`
 TEXT = "value"  # the column of a channel of `Json`, as Spark calls that of a text file
 Fail = Callable[[Failure], None]
 _parse = json_decoder(msgspec.Raw).decode
@@ -44,6 +51,27 @@ def names_of(type: EventType) -> tuple[str, ...]:
     return (TEXT,) if type.untyped else tuple(type.schema.names)
 
 
+def groups(column: pa.Array) -> Iterator[tuple[Any, Ints]]:
+    """Each value, with the numbers of its rows."""
+    coded = column.dictionary_encode("encode")
+    rows = np.argsort(codes := coded.indices.to_numpy(), kind="stable")
+    parts = np.split(rows, np.cumsum(np.bincount(codes)))
+    yield from zip(coded.dictionary.to_pylist(), parts, strict=False)
+
+
+def in_order(table: pa.Table, names: list[str]) -> list[pa.RecordBatch]:
+    """The rows as Spark sorts them: nulls come first, and NaNs last."""
+    own = [name for name in table.schema.names if name.startswith(ORDER)] or [SEQ]
+    by: list[pa.ChunkedArray] = []
+    for column in (table[each] for name in names for each in (own if name == SEQ else [name])):
+        by += [column.is_valid()] * bool(column.null_count)
+        by += [pc.is_nan(column), column] if pa.types.is_floating(column.type) else [column]
+    keys = pa.table(by, [*map(str, range(len(by)))])
+    rows = pc.sort_indices(keys, [(name, "ascending") for name in keys.schema.names])
+    batches: list[pa.RecordBatch] = table.take(rows).combine_chunks().to_batches()
+    return batches
+
+
 @dataclass
 class Reader:
     """Makes batches of the columns `names`. Unless they are `ours`, their values are checked."""
@@ -53,6 +81,7 @@ class Reader:
     names: tuple[str, ...]
     ours: bool
     fail: Fail
+    prefix: str = ""  # of the columns' names
 
     def __post_init__(self) -> None:
         self._next = first_number()
@@ -63,30 +92,46 @@ class Reader:
             return self.whole
         return self.whole.project(projection.of(zip(self.names)))
 
-    def batches(self, rows: pa.RecordBatch) -> Iterator[Batch]:
-        """Without a header, the rows are numbered as they come."""
+    def batches(self, rows: pa.RecordBatch, regroups: bool = False) -> Iterator[Batch]:
+        """Without a header, the rows are numbered as they come. If it `regroups`, and suppliers
+        alternate often, only each supplier's rows keep their order."""
+        suppliers = (rows := self._with_header(rows))[SUPPLIER]
+        parts: Any = ((name, np.arange(*span)) for name, *span in runs(suppliers))
+        if regroups and any(islice(runs(suppliers), FEW, None)):
+            parts = groups(suppliers)
+        for name, own in parts:
+            yield from (batch for batch, _ in self.of_supplier(name or "", rows, own))
+
+    def without_header(self, rows: pa.RecordBatch) -> tuple[pa.RecordBatch, list[Batch]]:
+        """The header, and events without a supplier, whose `seq` is their row in it."""
+        rows, every = self._with_header(rows), np.arange(len(rows))
+        made = self.of_supplier("", with_column(rows, SEQ, int_column(every)), every)
+        return rows.select([SUPPLIER, TIME, SEQ]), [batch for batch, _ in made]
+
+    def _with_header(self, rows: pa.RecordBatch) -> pa.RecordBatch:
         present, count = rows.schema.names, rows.num_rows
-        numbers = int_column(np.arange(self._next, self._next + count))
-        self._next += count
-        seqs = rows.column(SEQ).fill_null(-(2**63)) if SEQ in present else numbers
-        times = rows.column(TIME) if TIME in present else int_column(np.zeros(count, np.int64))
-        content = rows.select(self.names)
-        parts = runs(rows.column(SUPPLIER)) if SUPPLIER in present else [(self.channel, 0, count)]
-        for name, start, stop in parts if count else ():
-            own = seqs[start:stop], times[start:stop], content[start:stop]
-            yield from self._of_supplier(name or "", *own)
+        if SEQ not in present:
+            rows = rows.append_column(SEQ, int_column(np.arange(self._next, self._next + count)))
+            self._next += count
+        for name, value in ((TIME, 0), (SUPPLIER, self.channel)):
+            rows = rows if name in present else rows.append_column(name, pa.repeat(value, count))
+        return rows
 
-    def _of_supplier(
-        self, supplier: str, seqs: pa.Array, times: pa.Array, rows: pa.RecordBatch
-    ) -> list[Batch]:
-        type = self._type
+    def of_supplier(
+        self, supplier: str, rows: pa.RecordBatch, numbers: Ints
+    ) -> list[tuple[Batch, Ints]]:
+        """The events of some rows, in batches with the numbers of their rows."""
+        rows = rows.select([*(self.prefix + each for each in self.names), SEQ, TIME])
+        is_run = numbers[-1] - numbers[0] < len(numbers)
+        rows = rows.slice(numbers[0], len(numbers)) if is_run else rows.take(numbers)
+        type, seqs, times = self._type, rows[SEQ].fill_null(-(2**63)), rows[TIME]
+        rows = pa.RecordBatch.from_arrays(rows.columns[:-2], self.names)
 
-        def make(some: Sequence[int]) -> Batch:
+        def make(some: Sequence[int]) -> tuple[Batch, Ints]:
             own = slice(some[0], some[-1] + 1)
-            columns = [seqs[own], times[own], *self._columns(rows[own])]
-            return Batch(
-                supplier, type, pa.RecordBatch.from_arrays(columns, schema=type.batch_schema)
-            )
+            arrays = [seqs[own], times[own], *self._columns(rows[own])]
+            columns = pa.RecordBatch.from_arrays(arrays, schema=type.batch_schema)
+            return Batch(supplier, type, columns), numbers[own]
 
         def fail(row: int, error: BaseException) -> None:
             content = sketch(rows[row : row + 1].to_pylist()[0])
@@ -121,9 +166,11 @@ class Writer:
         self._channel, self._type, self._schema = channel, type, schema
         self._is_read = is_read  # by a later step, which needs whole events
         self._next = first_number()
+        self.prefix = ""  # of the columns' names
+        self.divide: Callable[[Batch, pa.Array], Sequence[pa.Array]] | None = None  # the last ones
 
-    def rows(self, batch: Batch, *more: pa.Array) -> pa.RecordBatch:
-        """`more` are the last columns."""
+    def rows(self, batch: Batch, given: pa.RecordBatch | None = None) -> pa.RecordBatch:
+        """`given` is the header of events that were read `without_header`."""
         if self._is_read and (batch.tombstones is not None or batch.type.name != self._type.name):
             what = "deletions" if batch.tombstones is not None else f"the subtype {batch.type.name}"
             raise alone(
@@ -133,20 +180,29 @@ class Writer:
                 )
             )
         columns = batch.columns
-        header = self._header(batch) if SUPPLIER in self._schema.names else []
+        header = self._header(batch, given) if SUPPLIER in self._schema.names else []
+        more = () if self.divide is None else self.divide(batch, header[0])
         fields = list(self._schema)[len(header) : len(self._schema) - len(more)]
         if self._type.whole is JSON:
             content = [columns.column(2).cast(pa.string()) for _ in fields]
         else:
-            content = [reshape(columns.column(each.name), each.type) for each in fields]
+            content = [reshape(columns[e.name.removeprefix(self.prefix)], e.type) for e in fields]
         return pa.RecordBatch.from_arrays([*header, *content, *more], schema=self._schema)
 
-    def _header(self, batch: Batch) -> list[pa.Array]:
+    def _header(self, batch: Batch, given: pa.RecordBatch | None) -> list[pa.Array]:
         count, columns = len(batch), batch.columns
         ties = int_column(np.arange(self._next, self._next + count))
         self._next += count
+        if given is not None:
+            names, times, seqs = given.take(columns.column(0)).columns
+            names = pc.binary_join_element_wise(batch.supplier, names.cast(pa.string()), "")
+            return [names, times, seqs, ties]
         suppliers = pa.repeat(pa.scalar(batch.supplier), count)
         return [suppliers, columns.column(1), columns.column(0), ties]
+
+
+def with_column(rows: pa.RecordBatch, name: str, values: pa.Array) -> pa.RecordBatch:
+    return rows.set_column(rows.schema.get_field_index(name), name, values)
 
 
 def with_times(batch: Batch, times: np.ndarray) -> Batch:

@@ -4,26 +4,37 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, NoReturn
+from dataclasses import dataclass, replace
 
 import pyarrow as pa
 
-from activebroker.core.errors import InvalidFilter
+from activebroker.core.combinations import Feature, check
+from activebroker.core.errors import InvalidArgument
 from activebroker.events import ANY, EventType
-from activebroker.filters import Envelope, FilterSpec, KeyedFilter, analyse, key_fields, unpack
-from activebroker.filters.aligned.runner import AlignedRunner
-from activebroker.filters.event_time.operator import key_function_of
+from activebroker.filters import Envelope, FilterSpec, analyse, pack
+from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.filter import FunctionFilter
+from activebroker.filters.runners.join_runner import branch_prefix
 from activebroker.filters.shipping.partitioning import remembers
 from activebroker.filters.shipping.projection import needed
-from activebroker.node.execution.executor import python_runner
-from activebroker.protocol.stage_spec import StageSpec
+from activebroker.filters.transforms.map import Map
 from activebroker.spark.dataframe.header import HeaderUse
-from activebroker.spark.pipeline.buckets import Division
 from activebroker.spark.pipeline.chain import Link
+from activebroker.spark.pipeline.division import (
+    Division,
+    Setting,
+    by_keys,
+    narrowed,
+    refuse,
+    with_layout,
+)
+from activebroker.spark.pipeline.keyless import sliced
 from activebroker.spark.pipeline.rows import names_of
+from activebroker.windows import Aggregate
+from activebroker.windows.aggregate import FinalAggregate
 from predicate_extract import TRUE, Predicate
 
+__all__ = ["ON_A_FABRIC", "Step", "check_type", "refuse"]
 log = logging.getLogger(__name__)
 ON_A_FABRIC = 'run the pipeline on a fabric, with backfill="spark"'
 
@@ -41,6 +52,8 @@ class Step:
     reads: frozenset[str] | None = None
     passes_on: bool = True
     predicate: Predicate = TRUE
+    inlets: tuple[Step, ...] = ()  # its branches, if it has several parents
+    halves: tuple[Step, ...] = ()  # that do its work in more tasks
 
     @classmethod
     def of(
@@ -51,7 +64,8 @@ class Step:
         types: tuple[EventType, EventType],
         envelope: Envelope,
         key: bytes,
-        in_query: bool = False,
+        setting: Setting,
+        inlets: tuple[Step, ...] = (),
     ) -> Step:
         """Raises InvalidFilter for a step that cannot run on Spark."""
         input, output = types
@@ -60,19 +74,15 @@ class Step:
             refuse(
                 name, "its shared objects need a broker", f"Use a keyed filter, or {ON_A_FABRIC}"
             )
-        if isinstance(filter, Mapping):
-            has_state = envelope.stateful or envelope.alignment is not None
-            division = _division(name, None, envelope, key) if has_state else None
-            return cls(Link(name, envelope, key, division), parent, filter, input, output)
-        spec = FilterSpec.of(filter)
-        has_state = remembers(spec.cls, envelope, in_query)
-        division = _division(name, spec, envelope, key) if has_state else None
-        if division is not None and not (spec.operator or issubclass(spec.cls, KeyedFilter)):
-            log.warning(
-                "step %r may remember events, so one task gets all those of a supplier. If it does "
-                "not, give it stateless=True",
-                name,
-            )
+        spec, division = None if isinstance(filter, Mapping) else FilterSpec.of(filter), None
+        has_state = envelope.stateful or envelope.alignment is not None
+        has_state = has_state if spec is None else remembers(spec.cls, envelope)
+        if (has_state or inlets) and not envelope.unites:
+            check_order(name, division := by_keys(name, spec, envelope, key, setting))
+            division = with_layout(narrowed(division, spec, input), spec)
+        link = Link(name, envelope, key, division)
+        if spec is None or inlets:
+            return cls(link, parent, filter, input, output, inlets=inlets)
         found = analyse(spec, input, header=False)
         header = HeaderUse() if spec.operator else HeaderUse.of(spec, found)
         if header.reads & {"seq", "time", "datetime"}:
@@ -87,20 +97,60 @@ class Step:
             reads = frozenset(input.project(need.projection).schema.names)
         # Unwanted rows advance time. In a batch that is sorted by time, they change no result.
         predicate = TRUE if envelope.tracking and not spec.operator else found.predicate
-        link = Link(name, envelope, key, division)
-        return cls(link, parent, filter, input, output, reads, need.passes_on, predicate)
+        sees_contents = spec.cls is FunctionFilter or spec.cls.enqueue is Map.enqueue or found.exact
+        link = replace(link, is_blind=division is None and sees_contents)
+        return cls(link, parent, filter, input, output, reads, need.passes_on, predicate).by_time()
 
-    def needs(self, below: tuple[str, ...]) -> tuple[str, ...]:
-        """The columns of its input, given those that are needed of its output."""
+    @classmethod
+    def branch(
+        cls, name: str, parent: str, type: EventType, envelope: Envelope, key: bytes
+    ) -> Step:
+        """The way of a parent's events to the join or union `name`."""
+        link = Link(name, envelope, key, prefix=branch_prefix(parent), is_blind=True)
+        reads = () if envelope.unites else names_of(type)
+        if reads and not type.untyped:
+            reads = names_of(type.project(envelope.projection))
+        return cls(link, parent, None, type, type, frozenset(reads))
+
+    def by_time(self) -> Step:
+        """The step, divided by time if it is a window without a key over a sorted batch."""
+        link, division = self.link, self.link.division
+        if division is None or division.is_divided or division.setting.streams or division.stamps:
+            return self
+        if (found := sliced(self.filter, self.input)) is None:
+            return self
+        if (first := found[1]) is None:
+            return self.divided(replace(division, slices=found[0], serial=""))
+
+        def half(filter: Operator, input: EventType) -> Step:
+            spec = FilterSpec.of(filter)
+            envelope = pack(spec, input, analyse(spec, input), key=link.key)
+            types = input, spec.output_type(input)
+            return Step.of(link.name, "", filter, types, envelope, link.key, division.setting)
+
+        assert isinstance(self.filter, Aggregate)
+        above = replace(half(first, self.input), predicate=self.predicate)
+        above = above.divided(replace(division, slices=found[0], shared=False))
+        halves = above, half(FinalAggregate(self.filter, self.input), above.output)
+        return replace(self.divided(replace(division, serial="")), halves=halves)
+
+    def divided(self, division: Division) -> Step:
+        return replace(self, link=replace(self.link, division=division))
+
+    def needs(self, below: tuple[str, ...] | None) -> tuple[str, ...]:
+        """The columns of its input, given those that are needed of its output; None for all."""
         every = names_of(self.input)
-        if self.reads is None or (self.passes_on and self.input != self.output):
+        if below is None or self.reads is None or (self.passes_on and self.input != self.output):
             return every
         wanted = self.reads | {*below} if self.passes_on else self.reads
         return tuple(name for name in every if name in wanted) or every[:1]
 
 
-def refuse(name: str, why: str, remedy: str) -> NoReturn:
-    raise InvalidFilter(f"Step {name!r} cannot run on Spark: {why}. {remedy}.", channel=name)
+def check_order(name: str, division: Division) -> None:
+    is_unsorted = division.aligned and not (division.by_time or division.setting.streams)
+    if is_unsorted and division.watermark.max_jump is not None:
+        subject = f"The max_jump of {name} works only if a batch is sorted by time"
+        check(subject, Feature.DATAFRAME, Feature.ORDERED_MAX_JUMP, error=InvalidArgument)
 
 
 def check_type(name: str, type: EventType) -> None:
@@ -113,34 +163,3 @@ def check_type(name: str, type: EventType) -> None:
 def _has_time(type: pa.DataType) -> bool:
     inner = (type.field(each).type for each in range(type.num_fields))
     return pa.types.is_time(type) or any(map(_has_time, inner))
-
-
-def _division(name: str, spec: FilterSpec | None, envelope: Envelope, key: bytes) -> Division:
-    operator = None if spec is None else spec.operator
-    cls: Any = object if spec is None else spec.cls
-    keys: tuple[str, ...] = ()
-    if operator is not None and not key_function_of(operator, ""):
-        keys = operator.key_fields("") or ()
-    elif issubclass(cls, KeyedFilter):
-        keys = key_fields(cls) or ()
-    has_clock = issubclass(cls, KeyedFilter) and cls.moves_clock()
-    if has_clock and getattr(cls, "time", None) is None:
-        refuse(name, _PUBLICATION, 'Name the field with the time of an event, as in time = "at"')
-    if envelope.alignment is None:
-        # Which events are late depends on all earlier ones of their supplier.
-        keys = () if has_clock else keys
-        return Division(keys, envelope.shared, layout=repr((keys, envelope.shared)))
-    runner = python_runner(unpack(envelope, key), envelope, StageSpec(1, name, "", envelope, ""))
-    assert isinstance(runner, AlignedRunner)
-    timing = runner.timing
-    runner.close()
-    if (time := timing.fields[""]) is None:
-        refuse(name, _PUBLICATION, 'Name the field with the time of an event, as in time="at"')
-    # Whether a jump is confirmed depends on the supplier's next event, whatever its key is.
-    keys = keys if timing.watermark.max_jump is None else ()
-    own = None if operator is None else (operator.layout(), operator._state_owners())
-    layout = repr((keys, envelope.shared, time, timing.scale.kind, own))
-    return Division(keys, envelope.shared, timing.scale, time, layout)
-
-
-_PUBLICATION = "it uses the time of publication, which rows do not have"

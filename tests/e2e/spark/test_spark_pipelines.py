@@ -18,7 +18,7 @@ from activebroker import windows as w
 from activebroker.core.errors import InvalidArgument, InvalidFilter
 from activebroker.spark import run
 from activebroker.testing import Publish, run_pipeline
-from activebroker.windows import Aggregate, Count, First, IntervalJoin, Session, Sum, Tumbling
+from activebroker.windows import Aggregate, Count, First, Session, Sum, Tumbling
 
 pytestmark = [
     pytest.mark.spark,
@@ -288,13 +288,6 @@ def test_json_windows_and_rows_that_do_not_fit(spark):
         (lambda f, o: f.channel("any", object), "class, or ab.Json"),
         (lambda f, o: o.derive(Aggregate(Tumbling(5), n=Count())), 'time="at"'),
         (lambda f, o: f.channel("k", ab.Json).add_source("a.jsonl", follow=True), "readStream"),
-        (
-            lambda f, o: f.derive(
-                [o, o.map(lambda e: e, output=Order, name="b")],
-                IntervalJoin(key="id", time="at", between=(0, 1)),
-            ),
-            "Spark's own join",
-        ),
     ],
 )
 def test_a_step_that_cannot_run_is_refused_before_any_job(spark, step, remedy):

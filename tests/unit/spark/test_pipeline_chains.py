@@ -15,10 +15,11 @@ from activebroker import Map
 from activebroker.core.errors import PayloadRefused
 from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
-from activebroker.spark.dataframe.keyed_streams import read_ipc
 from activebroker.spark.pipeline import buckets
-from activebroker.spark.pipeline.chain import Chain
-from activebroker.spark.pipeline.rows import HEADER
+from activebroker.spark.pipeline.buckets import read_ipc
+from activebroker.spark.pipeline.chain import Chain, Target
+from activebroker.spark.pipeline.division import Setting
+from activebroker.spark.pipeline.rows import AT, HEADER
 from activebroker.spark.pipeline.steps import Step
 from activebroker.testing import run_filter
 from activebroker.windows import Aggregate, Sum, Tumbling
@@ -50,14 +51,16 @@ def micro_batch(filter, orders, states):
     """The results. `states` are by bucket."""
     type, spec, names = EventType.of(Order), FilterSpec.of(filter), ("card", "at", "cents")
     envelope, output = pack(spec, type, analyse(spec, type), key=b"k"), spec.output_type(type)
-    link = Step.of("sums", "orders", filter, (type, output), envelope, b"k").link
-    fed = pa.schema([*HEADER, *type.schema, (buckets.BUCKET, pa.int32()), (buckets.AT, pa.int64())])
+    link = Step.of(
+        "sums", "orders", filter, (type, output), envelope, b"k", Setting(streams=True)
+    ).link
+    fed = pa.schema([*HEADER, *type.schema, (buckets.BUCKET, pa.int32()), (AT, pa.int64())])
     fed = pa.schema(each.with_nullable(True) for each in fed)
-    above = Chain("orders", names, False, (), link, fed, link, None, False, True, False)
+    above = Chain("orders", (names,), False, (), link, fed, Target(link, link.division, 0, 32))
     result = pa.schema([*HEADER, *output.schema])
-    own = Chain("orders", names, True, (link,), link, result, None, None, False, True, False)
+    own = Chain("orders", (names,), True, (link,), link, result)
     rows = pa.RecordBatch.from_pylist([{"$supplier": "s", **vars(each)} for each in orders])
-    packed = pa.Table.from_batches(above.packed(iter([rows]))).to_pandas()
+    packed = pa.Table.from_batches(above.whole(iter([rows]))).to_pandas()
     made = (
         frame
         for bucket, group in packed.groupby(buckets.BUCKET)
@@ -106,22 +109,26 @@ def test_equal_keys_have_one_hash_that_never_changes():
 @pytest.mark.parametrize("key", [None, "card"])
 def test_a_window_closes_in_the_micro_batch_of_the_window_above(key):
     type, names, links = EventType.of(Order), ("card", "at", "cents"), []
-    fed = pa.schema([*HEADER, *type.schema, (buckets.BUCKET, pa.int32()), (buckets.AT, pa.int64())])
+    fed = pa.schema([*HEADER, *type.schema, (buckets.BUCKET, pa.int32()), (AT, pa.int64())])
     fed = pa.schema(each.with_nullable(True) for each in fed)
     last = Aggregate(Tumbling(10), key=key, time="at", cents=Sum("cents"))
     for filter in windows(5), Map(lambda w: Order("all", w.start, w.cents)), last:
         spec = FilterSpec.of(filter)
         envelope, output = pack(spec, type, analyse(spec, type), key=b"k"), spec.output_type(type)
-        links.append(Step.of("step", "orders", filter, (type, output), envelope, b"k").link)
+        links.append(
+            Step.of(
+                "step", "orders", filter, (type, output), envelope, b"k", Setting(streams=True)
+            ).link
+        )
         type = output
 
     def chain(own, reader, schema, following):
-        about = own, reader, schema, following
-        return Chain("orders", names, bool(own), *about, None, False, True, False)
+        target = following and Target(following, following.division, 0, 32)
+        return Chain("orders", (names,), bool(own), own, reader, schema, target)
 
     orders = [Order("a", 0, 1), Order("b", 7, 2), Order("c", 10, 4)]
     rows = pa.RecordBatch.from_pylist([{"$supplier": "s", **vars(each)} for each in orders])
-    packed = list(chain((), links[0], fed, links[0]).packed(iter([rows])))
+    packed = list(chain((), links[0], fed, links[0]).whole(iter([rows])))
     for step in (
         chain(tuple(links[:2]), links[0], fed, links[2]),
         chain(tuple(links[2:]), links[2], pa.schema([*HEADER, *type.schema]), None),

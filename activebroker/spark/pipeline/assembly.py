@@ -1,0 +1,226 @@
+"""Makes one DataFrame of the steps that run in Python."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from functools import reduce
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.events import EventType
+from activebroker.events.paths import path_of
+from activebroker.filters import FilterSpec, analyse, pack
+from activebroker.filters.filter import Everything
+from activebroker.spark.dataframe.broadcast import with_tables
+from activebroker.spark.dataframe.conversions import converted, would_change
+from activebroker.spark.dataframe.frame import (
+    Frame,
+    column,
+    contents,
+    field_column,
+    is_missing,
+    quoted,
+    required,
+    schema_of,
+    spark_type,
+    wanted_rows,
+)
+from activebroker.spark.dataframe.operators import with_state
+from activebroker.spark.dataframe.streams import KEY
+from activebroker.spark.pipeline.buckets import PACKED, UNWANTED
+from activebroker.spark.pipeline.chain import FAILURE, Chain, Link, Target
+from activebroker.spark.pipeline.division import Division, has_columns
+from activebroker.spark.pipeline.inputs import Branches, Pending, Rows, row_schema
+from activebroker.spark.pipeline.rows import (
+    AT,
+    BUCKET,
+    HEADER,
+    ORDER,
+    SEQ,
+    SUPPLIER,
+    TIE,
+    TIME,
+    names_of,
+)
+from activebroker.spark.pipeline.shuffle import buckets_of, shuffled, time_in_sql, told
+from activebroker.spark.pipeline.stamps import FITS, stamp_fields
+from activebroker.spark.pipeline.steps import Step
+from activebroker.spark_engine.jobs import executors
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame
+    from pyspark.sql.types import StructType
+
+Names = tuple[str, ...]
+
+
+class Assembly:
+    """`tables` is for `with_tables`, and `lost` and `skip` are for `Chain`."""
+
+    def __init__(self, tables: Any, lost: Any, skip: bool) -> None:
+        self._tables, self._lost, self._skip = tables, lost, skip
+        self._has_state = False
+        self._counted: set[tuple[object, ...]] = set()  # a step above two branches runs twice
+
+    def rows(self, branches: Branches, names: Names | None = None, header: bool = True) -> Rows:
+        """The events, which are `ours`, perhaps with only some fields."""
+        type = branches[0].type
+        schema = row_schema(type, names := names or names_of(type))
+        schema = schema if header else pa.schema(list(schema)[len(HEADER) :])
+        df = united(self.run(each, names, schema) for each in branches)
+        return Rows(branches[0].channel, df, type, ours=True)
+
+    def whole(self, rows: Rows, names: Names) -> Rows:
+        """With their `rest`, and perhaps with only these fields."""
+        if not rows.rest:
+            return rows
+        columns = [quoted(each) for each in (SUPPLIER, *names) if each in rows.df.columns]
+        df = united(each.df.select(*columns) for each in (rows, self.rows(rows.rest, names)))
+        return replace(rows, df=df, rest=())
+
+    def run(
+        self,
+        pending: Pending,
+        names: Names,
+        schema: pa.Schema,
+        following: tuple[Step, Target] | None = None,
+        result: StructType | None = None,
+    ) -> DataFrame:
+        """Run the steps. `names` are the fields that are needed of their output."""
+        before, steps, (below, target) = pending.before, pending.steps, following or (None, None)
+        for step in reversed(steps):
+            names = step.needs(None if schema is FAILURE else names)
+        first, by_parent = steps[0] if steps else below, (names,)
+        if isinstance(before, Rows):
+            source, ours = before.channel, before.ours
+            df = _for_python(self.whole(before, names), names, first)
+        else:
+            by_parent = tuple(each.needs(()) for each in steps[0].inlets) or by_parent
+            source, (df, ours) = before[0][0].channel, self._fed(before, steps[0], by_parent)
+        executors.check(df.sparkSession)
+        links = tuple(each.link for each in steps)
+        reader = _reader_of(pending.type) if first is None else first.link
+        paths = {(id(before), *links[: n + 1]): each.name for n, each in enumerate(links)}
+        paths[id(before), names, first and first.predicate] = source
+        counted = frozenset(paths[each] for each in paths.keys() & self._counted)
+        self._counted.update(paths)
+        about = source, by_parent, ours, links, reader, schema, target
+        chain = self._chain(*about, self._lost, self._skip, counted)
+        packs = target is not None and df.isStreaming and not stamp_fields(target.division)
+        result = result or schema_of(PACKED if packs else schema, nullable=True)
+        if isinstance(before, Rows) or not df.isStreaming:
+            return df.mapInArrow(with_tables(self._tables, chain.whole), result)
+        made = with_state(df, BUCKET, with_tables(self._tables, chain.step), self._has_state)
+        self._has_state = True
+        return made.mapInArrow(chain.unpacked, result)
+
+    def _chain(self, *fields: Any) -> Chain:
+        return Chain(*fields)
+
+    def _fed(
+        self, parents: tuple[Branches, ...], step: Step, names: tuple[Names, ...]
+    ) -> tuple[DataFrame, bool]:
+        """The rows for a step with state, and whether they are `ours`."""
+        division, first = step.link.division, parents[0][0]
+        assert division is not None
+        buckets = buckets_of(division, first.session)
+        rows = None if parents[0][1:] else first.rows
+        if rows is not None and (BUCKET in rows.df.columns or _has_columns(rows, step, division)):
+            df = _divided(rows, names[0], step, division, buckets)
+            return shuffled(told(df, division, not rows.ours), division), rows.ours
+        parts: list[DataFrame] = []
+        for inlet, (branches, own) in enumerate(zip(parents, names, strict=True)):
+            fields = list(row_schema((step.inlets or [step])[inlet].input, own))[len(HEADER) :]
+            fields = [e.with_name(f"{inlet}:{e.name}") if step.inlets else e for e in fields]
+            schema = pa.schema([*HEADER, *fields, (BUCKET, pa.int32()), (AT, division.at_type)])
+            target = Target(step.link, division, inlet, buckets)
+            parts += (self.run(each, own, schema, (step, target)) for each in branches)
+        df = united(parts)
+        return shuffled(told(df, division, False) if stamp_fields(division) else df, division), True
+
+
+def united(frames: Iterable[DataFrame]) -> DataFrame:
+    def union(one: DataFrame, other: DataFrame) -> DataFrame:
+        return one.union(other) if one.columns == other.columns else one.unionByName(other, True)
+
+    return reduce(union, frames)
+
+
+def conditions(rows: Rows, names: Names, step: Step | None) -> tuple[str | None, list[str]]:
+    """In SQL, the rows that matter to a step, and those that can be no events."""
+    from predicate_extract.backends.sql import where
+
+    if step is not None and not (type := rows.type).untyped:
+        with suppress(ActiveBrokerError):
+            (frame := Frame.of(rows.df)).event_type(type.cls)
+            schema = frame.meant(type)
+            misfits = [is_missing(path) for path in required(type, schema) if path[0] in names]
+            misfits += (would_change(*each) for each in converted(schema) if each[0][0] in names)
+            return wanted_rows(where(step.predicate, schema, "spark"), misfits), misfits
+    return None, []
+
+
+def _reader_of(type: EventType) -> Link:
+    """A class reaches the executors only with a filter."""
+    spec = FilterSpec.of(Everything)
+    return Link("", pack(spec, type, analyse(spec, type), key=KEY), KEY)
+
+
+def _needs_all(division: Division | None) -> bool:
+    """Whether rows that a step does not want still advance its time, or have numbers."""
+    if division is None:
+        return False
+    is_sorted = division.aligned and division.by_time and not division.setting.streams
+    return division.tells or division.numbers or (division.scale is not None and not is_sorted)
+
+
+def _for_python(rows: Rows, names: Names, first: Step | None) -> DataFrame:
+    """The header and the columns `names`, of the rows that matter to a step."""
+    df, (wanted, _) = rows.df, conditions(rows, names, first)
+    if first is not None and wanted is not None and not _needs_all(first.link.division):
+        df = df.filter(wanted)
+    header = (column(each) for each in (TIME, SEQ) if each in df.columns)
+    return df.select(rows.supplier, *header, *contents(df, names))
+
+
+def _has_columns(rows: Rows, step: Step, division: Division) -> bool:
+    """Whether Spark can divide the rows. Stored states of a query depend on Python's hash."""
+    if division.setting.streams or not has_columns(division, step.input):
+        return False
+    inlet = division.inlets[0]
+    names = [*(inlet.keys or ()), *([inlet.time] if division.scale and inlet.time else [])]
+    paths = [path_of(step.input, each) for each in names]
+    # Python parses the text in the column of a timestamp.
+    return all(
+        spark_type(rows.df, each).typeName() != "string" or each.field.type == pa.string()
+        for each in paths
+        if each.field is not None
+    )
+
+
+def _divided(rows: Rows, names: Names, step: Step, division: Division, buckets: int) -> DataFrame:
+    """What a `Divider` makes of the rows, without Python. They may bring their hashes."""
+    from pyspark.sql import functions as f
+
+    df, (wanted, misfits), inlet = rows.df, conditions(rows, names, step), division.inlets[0]
+    keys = [field_column(step.input, each) for each in inlet.keys or ()]
+    keys += [] if division.shared else [rows.supplier]
+    hash = column(BUCKET) if BUCKET in df.columns else f.xxhash64(*keys) if keys else f.lit(0)
+    bucket = f.pmod(hash, f.lit(buckets)).cast("int")
+    if wanted is not None and not _needs_all(division):
+        df = df.filter(wanted)
+    elif wanted is not None and (division.tells or stamp_fields(division)):
+        bucket = f.when(f.expr(wanted), bucket).otherwise(UNWANTED)
+    row = "0L" if df.isStreaming else "monotonically_increasing_id()"
+    made = {TIME: "0L", SEQ: row, TIE: row, AT: "CAST(NULL AS BIGINT)"}
+    made |= {e: quoted(e) for e in df.columns if e in made or e.startswith(ORDER)}
+    if division.scale is not None and inlet.time is not None:
+        made[AT] = time_in_sql(df, path_of(step.input, inlet.time), division.scale, misfits)
+    if division.numbers:
+        made[FITS] = f"({' OR '.join(['FALSE', *misfits])}) IS NOT TRUE"
+    header = (f.expr(f"{sql} AS {quoted(name)}") for name, sql in made.items())
+    return df.select(rows.supplier, *header, bucket.alias(BUCKET), *contents(df, names))

@@ -1,0 +1,208 @@
+"""How the events of a step with state are divided among tasks, and in which order it gets them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any, Literal, NoReturn, get_args
+
+import pyarrow as pa
+
+from activebroker.core.errors import InvalidArgument, InvalidFilter
+from activebroker.events import EventType
+from activebroker.events.columns.generic import kind_of
+from activebroker.events.paths import find_path
+from activebroker.filters import Envelope, FilterSpec, KeyedFilter, key_fields, unpack
+from activebroker.filters.aligned.evaluator import inputs_of
+from activebroker.filters.aligned.runner import AlignedRunner
+from activebroker.filters.event_time.operator import key_function_of
+from activebroker.filters.event_time.output_watermark import Disorder
+from activebroker.filters.event_time.settings import Watermark
+from activebroker.filters.event_time.timescale import Time, TimeScale
+from activebroker.filters.keyed import scale_of, watermark_of
+from activebroker.filters.shipping.partitioning import needs_ticks
+from activebroker.node.execution.executor import python_runner
+from activebroker.protocol.stage_spec import StageSpec
+from activebroker.spark.pipeline.rows import AT, SEQ, SUPPLIER, TIE, TIME
+from activebroker.windows.grid import Grid
+
+Sort = Literal["all", "windows", "none"]
+QUERY_BUCKETS = 32  # of a query without the option `buckets`; stored states have their numbers
+NEW_QUERY = "Give buckets=, with a new checkpointLocation"
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """The options of a call, and where a step is in its pipeline. Raises InvalidArgument."""
+
+    sort: Sort = "windows"
+    buckets: int | None = None
+    streams: bool = False
+    is_first: bool = False  # it reads a user's DataFrame
+    is_last: bool = False  # nothing depends on the order of its results
+    awaited: tuple[str, ...] = ()  # placeholders for the parents of the joins and unions above
+    disorder: tuple[Disorder, ...] = ()
+
+    def __post_init__(self) -> None:
+        if self.sort not in get_args(Sort):
+            raise InvalidArgument(f'sort_by_time is "all", "windows" or "none"; got {self.sort!r}.')
+        if self.buckets is not None and not (type(self.buckets) is int and self.buckets > 0):
+            raise InvalidArgument(f"buckets is a number, 1 or more; got {self.buckets!r}.")
+
+
+@dataclass(frozen=True, slots=True)
+class Inlet:
+    """The fields with the key and the time of one parent's events. A single parent is ""."""
+
+    parent: str
+    keys: tuple[str, ...] | None  # None: a function computes the key
+    time: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Division:
+    """Events with equal keys, and of one supplier unless the step is `shared`, share a bucket."""
+
+    setting: Setting
+    inlets: tuple[Inlet, ...]
+    shared: bool
+    scale: TimeScale | None = None
+    lateness: Time = 0  # on that scale
+    watermark: Watermark = Watermark()  # noqa: RUF009 - it is frozen
+    aligned: bool = False  # an aligner orders its events
+    by_time: bool = False  # its rows are sorted by their times
+    tells: bool = False  # each bucket learns the newest times of all
+    stamps: bool = False  # and each row has the newest time of its stream so far
+    numbers: bool = False  # `event.seq` has to count the rows of each supplier
+    slices: Grid | None = None  # in place of a key, the window of this grid decides a bucket
+    layout: str = ""  # what must not change between two runs of a query
+    serial: str = ""  # why one task has all events of a stream, if it has
+
+    @property
+    def at_type(self) -> pa.DataType:
+        return pa.int64() if self.scale is None else pa.from_numpy_dtype(self.scale.dtype)
+
+    @property
+    def has_first_hash(self) -> bool:
+        """Whether stored states may depend on the hash that knows only some types of keys."""
+        return self.setting.streams and not self.setting.buckets and len(self.inlets) == 1
+
+    @property
+    def is_divided(self) -> bool:
+        return self.inlets[0].keys != () or self.slices is not None
+
+    @property
+    def order(self) -> list[str]:
+        """The columns by which the step gets its rows."""
+        if not self.shared:
+            return [SUPPLIER, *[AT] * self.by_time, TIME, SEQ, TIE]
+        return [AT, SUPPLIER, TIME, SEQ, TIE] if self.by_time else [TIME, SEQ, TIE, SUPPLIER]
+
+    def undivided(self, why: str) -> Division:
+        inlets = tuple(replace(each, keys=()) for each in self.inlets)
+        whose = "" if self.shared else "each supplier's events stay together, since "
+        return replace(self, inlets=inlets, tells=False, stamps=False, serial=whose + why)
+
+
+def refuse(name: str, why: str, remedy: str) -> NoReturn:
+    raise InvalidFilter(f"Step {name!r} cannot run on Spark: {why}. {remedy}.", channel=name)
+
+
+def by_keys(
+    name: str, spec: FilterSpec | None, envelope: Envelope, key: bytes, setting: Setting
+) -> Division:
+    """The finest division. `spec` is None for a set of rules. Raises InvalidFilter."""
+    payload, operator = unpack(envelope, key), None if spec is None else spec.operator
+    inputs, cls = inputs_of(payload), _keyed(spec)
+    times = dict.fromkeys(inputs, cls and cls.time)
+    made = Division(setting, (), envelope.shared or len(inputs) > 1)
+    if envelope.alignment is not None:
+        runner = python_runner(payload, envelope, StageSpec(1, name, "", envelope, ""))
+        assert isinstance(runner, AlignedRunner)
+        timing, times, by_time = runner.timing, runner.timing.fields, setting.sort != "none"
+        runner.close()
+        caused = [each.span for each in setting.disorder if each.field in times.values()]
+        lateness = timing.scale.span(max([timing.lateness, *caused]))
+        # In a sorted batch, only timers and a ttl depend on the times of other keys.
+        tells = setting.streams or operator is None or not by_time
+        made = replace(made, scale=timing.scale, lateness=lateness, watermark=timing.watermark)
+        made = replace(made, aligned=True, by_time=by_time, tells=tells, stamps=not by_time)
+    elif cls and cls.moves_clock():
+        scale, watermark = scale_of(cls, inputs.values()), watermark_of(cls) or Watermark()
+        made = replace(made, scale=scale, watermark=watermark, by_time=setting.sort == "all")
+        made = replace(made, tells=True, stamps=True)
+    if made.scale is not None and None in times.values():
+        remedy = 'Name the field with the time of an event, as in time="at"'
+        refuse(name, "it uses the time of publication, which rows do not have", remedy)
+
+    def keys(parent: str) -> tuple[str, ...] | None:
+        if operator is None:
+            return key_fields(cls) if cls else ()
+        return None if key_function_of(operator, parent) else operator.key_fields(parent)
+
+    return replace(made, inlets=tuple(Inlet(each, keys(each), times[each]) for each in inputs))
+
+
+def narrowed(made: Division, spec: FilterSpec | None, type: EventType) -> Division:
+    """A division `by_keys`, as far as the results and the stored states of a step allow it."""
+    setting, keys, cls = made.setting, made.inlets[0].keys, _keyed(spec)
+    if made.watermark.max_jump is not None and (setting.streams or made.stamps):
+        return made.undivided("with max_jump, an event of any key may confirm a jump")
+    if keys == ():
+        if cls or made.aligned:
+            return replace(made.undivided("it has no key"), stamps=made.stamps and made.aligned)
+        return made.undivided("it may remember events. If it does not, give it stateless=True")
+    if made.stamps and not made.aligned:
+        # What a timer forwards has its place at an event that may be in another task.
+        is_free = setting.is_last or not needs_ticks(cls)
+        if setting.streams or not (is_free and setting.is_first and has_columns(made, type)):
+            return made.undivided("its time advances with the events of all keys")
+    if made.has_first_hash and keys is None:
+        return made.undivided(f"its key is a function. {NEW_QUERY}")
+    if made.has_first_hash and not any(_is_hashed(type, each) for each in keys or ()):
+        return replace(made, serial=f"its key is no string, number or timestamp. {NEW_QUERY}")
+    if made.stamps and (setting.streams or not (setting.is_first and has_columns(made, type))):
+        why = (
+            'with sort_by_time="none", the late rows of each supplier are found before the shuffle'
+        )
+        return replace(made, serial=why)
+    return made
+
+
+def with_layout(made: Division, spec: FilterSpec | None) -> Division:
+    first, *others = made.inlets
+    parts: list[object] = [first.keys, made.shared]
+    if made.aligned and made.scale is not None:
+        operator = None if spec is None else spec.operator
+        own = None if operator is None else (operator.layout(), operator._state_owners())
+        parts += first.time, made.scale.kind, own
+    parts += ((each.parent, each.keys, each.time) for each in made.inlets if others)
+    return replace(made, layout=repr(tuple(parts)))
+
+
+def has_columns(division: Division, type: EventType) -> bool:
+    """Whether Spark can read the time, and hashes keys alike that are equal in Python."""
+    inlet, *others = division.inlets
+    if others or inlet.keys is None or division.slices is not None or type.untyped:
+        return False
+    times = [] if division.scale is None else [plain_type(type, inlet.time)]
+    keys = [plain_type(type, each) for each in inlet.keys]
+    return all(each is not None for each in times + keys) and pa.float64() not in keys
+
+
+def plain_type(type: EventType, name: str | None) -> pa.DataType | None:
+    """The type of a field whose column has the values that Python gets."""
+    path = None if name is None else find_path(type, name)
+    if path is None or not path.is_column or path.spellings or path.wrapped or path.field is None:
+        return None
+    return None if kind_of(path.field) or pa.types.is_nested(path.field.type) else path.field.type
+
+
+def _is_hashed(type: EventType, name: str) -> bool:
+    if (path := find_path(type, name)) is None or (field := path.field) is None:
+        return True
+    is_span = pa.types.is_date(field.type) or pa.types.is_duration(field.type)
+    return not is_span and kind_of(field) not in ("uuid", "enum")
+
+
+def _keyed(spec: FilterSpec | None) -> Any:
+    return spec.cls if spec is not None and issubclass(spec.cls, KeyedFilter) else None

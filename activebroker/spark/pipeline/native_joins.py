@@ -1,0 +1,86 @@
+"""An interval join of two scans of files as Spark's own join, where that gives the same results.
+
+Spark tests the interval for all pairs with equal keys. So the key also has a slice of time, as long
+as the interval, and a row of one side is copied to the two slices that may have its partners.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import Any
+
+import pyarrow as pa
+
+from activebroker.events.paths import path_of
+from activebroker.spark.dataframe.frame import quoted, schema_of
+from activebroker.spark.dataframe.native_transforms import is_file_scan
+from activebroker.spark.pipeline.assembly import conditions
+from activebroker.spark.pipeline.division import plain_type
+from activebroker.spark.pipeline.inputs import Pending, Rows
+from activebroker.spark.pipeline.rows import names_of
+from activebroker.spark.pipeline.shuffle import time_in_sql
+from activebroker.spark.pipeline.steps import Step
+from activebroker.windows.join import MAX_EVENTS, IntervalJoin
+
+_KEYS = pa.int64(), pa.string(), pa.date32(), pa.bool_()
+
+
+def joined(step: Step, sides: list[Rows]) -> Rows | None:
+    """None if it needs Python. A second scan gives Python the rows that fail, to report them."""
+    from pyspark.sql import functions as f
+
+    join: Any = step.filter
+    division = step.link.division
+    if type(join) is not IntervalJoin or join.how == "full" or join.max_events != MAX_EVENTS:
+        return None
+    assert division is not None and division.scale is not None
+    scale, inlets = division.scale, division.inlets
+    if scale.kind == "float" or not division.by_time or not all(map(_is_plain, sides)):
+        return None
+    keys = [
+        [plain_type(s.type, k) for k in e.keys or [None]]
+        for s, e in zip(sides, inlets, strict=True)
+    ]
+    low, high = (scale.span(abs(each)) * (1 if each > 0 else -1) for each in join.between)
+    low, high = math.ceil(low), math.floor(high)
+    if keys[0] != keys[1] or not {*keys[0]} <= {*_KEYS} or not -(2**50) < low <= high < 2**50:
+        return None
+    kept = int(join.how == "right")  # the side that is not copied
+    low, high = (-high, -low) if kept else (low, high)
+    width, frames, failing = high - low + 1, [], []
+    for n, (rows, inlet, branch) in enumerate(zip(sides, inlets, step.inlets, strict=True)):
+        misfits = conditions(rows, names := names_of(rows.type), branch)[1]
+        time = time_in_sql(rows.df, path_of(rows.type, inlet.time or ""), scale, misfits)
+        failing.append((Pending(replace(rows, df=rows.df.filter(f"{time} IS NULL")), (branch,)),))
+        slices = f"t{n} DIV {width}"
+        if n != kept:
+            bounds = (f"{_sum(f't{n}', -each)} DIV {width}" for each in (high, low))
+            slices = f"explode(sequence({', '.join(bounds)}))"
+        own = f"struct({', '.join(map(quoted, names))}) AS e{n}", f"{time} AS t{n}"
+        df = rows.df.selectExpr(*own).filter(f"t{n} IS NOT NULL")
+        frames.append(df.selectExpr("*", f"{slices} AS s{n}"))
+    fields = [[quoted(f"e{n}", key) for key in each.keys or ()] for n, each in enumerate(inlets)]
+    on = [*map("{} = {}".format, *fields), "s0 = s1"]
+    on.append(f"try_subtract(t{1 - kept}, t{kept}) BETWEEN {low} AND {high}")
+    time = f"IF(t{1 - kept} IS NULL, {_sum(f't{kept}', max(high, 0))}, greatest(t0, t1))"
+    if scale.kind == "timestamp":
+        naive = f"TIMESTAMP_NTZ '1970-01-01' + INTERVAL '0.000001' SECOND * {time}"
+        time = naive if scale.zone is None else f"timestamp_micros({time})"
+    result = zip([*fields[kept], time, "e0", "e1"], schema_of(step.output.schema), strict=True)
+    df = frames[0].join(frames[1], f.expr(" AND ".join(on)), join.how)
+    df = df.select(*(f.expr(sql).cast(to.dataType).alias(to.name) for sql, to in result))
+    return Rows(step.link.name, df, step.output, True, (Pending(tuple(failing), (step,)),))
+
+
+def _sum(time: str, span: int) -> str:
+    return f"coalesce(try_add({time}, {span}L), {(2**63 - 1) * (1 if span > 0 else -1)}L)"
+
+
+def _is_plain(rows: Rows) -> bool:
+    """Whether the columns are scanned, and have the values that Python would get."""
+    if rows.type.untyped or any(plain_type(rows.type, e) is None for e in names_of(rows.type)):
+        return False
+    found = {name: "bigint" if type == "int" else type for name, type in rows.df.dtypes}
+    wanted = schema_of(rows.type.schema)
+    return all(found[e.name] == e.dataType.simpleString() for e in wanted) and is_file_scan(rows.df)

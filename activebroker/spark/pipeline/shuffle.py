@@ -1,0 +1,124 @@
+"""Brings the rows for a step with state to the tasks of their buckets, in order."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from activebroker.events.paths import FieldPath
+from activebroker.filters.event_time.shifts import TICKS, ticks_in
+from activebroker.filters.event_time.timescale import LAST_YEAR, TimeScale
+from activebroker.spark.dataframe.frame import column, micros, quoted, schema_of, spark_type
+from activebroker.spark.pipeline.buckets import PACKED, by_bucket, merged
+from activebroker.spark.pipeline.division import QUERY_BUCKETS, Division
+from activebroker.spark.pipeline.feeder import is_placed
+from activebroker.spark.pipeline.rows import AT, BUCKET, SUPPLIER, TIE
+from activebroker.spark.pipeline.stamps import NEWEST, NUMBER, RANK, stamp_fields, stamped
+from activebroker.spark_engine.jvm.gateway import is_remote
+from activebroker.spark_engine.jvm.versions import takes_groups_of_rows
+
+if TYPE_CHECKING:
+    from pyspark.sql import Column, DataFrame, SparkSession
+
+
+def tasks_of(session: SparkSession) -> int:
+    """Given to a shuffle, so that Spark does not merge small partitions whose work is heavy."""
+    chosen = str(session.conf.get("spark.sql.shuffle.partitions"))
+    if chosen.isdigit():
+        return int(chosen)
+    return 200 if is_remote(session) else int(session.sparkContext.defaultParallelism)
+
+
+def buckets_of(division: Division, session: SparkSession) -> int:
+    if division.setting.streams:
+        return division.setting.buckets or QUERY_BUCKETS
+    return max(509, 8 * tasks_of(session) + 1)  # Spark hashes them to its tasks, unevenly if few
+
+
+def told(df: DataFrame, division: Division, is_given: bool) -> DataFrame:
+    """The rows with their stamps and progress; in a query, packed. If a DataFrame `is_given`, none
+    of our steps runs in it, so Spark may read it once more for the bounds of its ranges."""
+    from pyspark.sql.types import StructField, StructType
+
+    stamps, tasks = stamp_fields(division), tasks_of(df.sparkSession)
+    buckets = buckets_of(division, df.sparkSession)
+    if df.isStreaming:
+        if stamps:
+            is_one = division.shared and not division.aligned
+            df = df.repartition(1) if is_one else df.repartition(column(SUPPLIER))
+        return df.mapInArrow(partial(packed, division, buckets), schema_of(PACKED))
+    if stamps:
+        order = [*map(column, dict.fromkeys([SUPPLIER, *division.order]))]
+        df = df.repartitionByRange(tasks, *order) if is_given else df.repartition(tasks, order[0])
+        df = df.sortWithinPartitions(*order)
+    elif not division.tells:
+        return df
+    fields = [StructField(each.name, each.dataType) for each in (*df.schema, *schema_of(stamps))]
+    return df.mapInArrow(partial(stamped, division, buckets), StructType(fields))
+
+
+def packed(
+    division: Division, buckets: int, batches: Iterator[pa.RecordBatch]
+) -> Iterator[pa.RecordBatch]:
+    return by_bucket(stamped(division, buckets, batches))
+
+
+def shuffled(df: DataFrame, division: Division) -> DataFrame:
+    """What is `told`, as the step takes it."""
+    from pyspark.sql import Window
+    from pyspark.sql import functions as f
+
+    if df.isStreaming:
+        if takes_groups_of_rows():
+            return df
+        return df.repartition(column(BUCKET)).mapInArrow(merged, df.schema)
+    df, order = df.repartition(tasks_of(df.sparkSession), column(BUCKET)), division.order
+    before = Window.partitionBy(column(BUCKET), column(SUPPLIER)).orderBy(column(RANK))
+    before = before.rowsBetween(Window.unboundedPreceding, Window.currentRow)
+    if division.numbers:
+        counts = f.when(column(TIE).isNull(), column(NUMBER)).otherwise(0)
+        df = df.withColumn(NUMBER, column(NUMBER) + f.sum(counts).over(before))
+    if division.stamps and (scale := division.scale) is not None:
+        newest, lateness = f.max(column(NEWEST)).over(before), division.lateness
+        df, order = df.withColumn(NEWEST, newest), [RANK]
+        if is_placed(division):
+            newest, order = column(NEWEST), [AT, SUPPLIER, RANK]
+            if scale.kind != "float":  # without an overflow
+                lateness = math.floor(lateness)
+                newest = f.greatest(newest, f.lit(scale.first + lateness))
+            df = df.withColumn(AT, f.greatest(column(AT), _shifted(newest, -lateness)))
+    return df.sortWithinPartitions(*map(column, order))
+
+
+def _shifted(time: Column, span: float) -> Column:
+    """`shifts.shifted` in Spark. The `span` is a float if the time is."""
+    from pyspark.sql import functions as f
+
+    found = total = time + f.lit(span)
+    for least, most, count, units in TICKS if span and isinstance(span, float) else ():
+        if abs(span) < most and (length := ticks_in(span, count, units)) is not None:
+            size, ticks = f.abs(time) + abs(span), f.rint(time * count / units)
+            nearest, exact = ticks * units / count, (ticks + length) * units / count
+            found = (
+                f.when((size < least) | (size >= most), found)
+                .when(time > nearest, f.greatest(total, exact))
+                .when(time < nearest, f.least(total, exact))
+                .otherwise(exact)
+            )
+    return found
+
+
+def time_in_sql(df: DataFrame, path: FieldPath, scale: TimeScale, misfits: list[str]) -> str:
+    """A row's time on its scale; null if it has none, or can be no event."""
+    time, unfit = quoted(*path.steps), " OR ".join(["FALSE", *misfits])
+    if scale.kind != "timestamp":
+        number = f"CAST({time} AS {'DOUBLE' if scale.kind == 'float' else 'BIGINT'})"
+        valid = f"{time} >= {-scale.last} AND {time} < {scale.last}"  # to Spark, NaN is above
+        return f"IF({unfit} OR NOT ({valid}), NULL, {number})"
+    number = micros(time, spark_type(df, path).typeName())
+    never = pa.scalar(LAST_YEAR, pa.timestamp("us")).value
+    return f"IF({unfit} OR {number} >= {never}, NULL, {number})"

@@ -1,0 +1,109 @@
+"""Tells each bucket what it must know of the rows in other buckets.
+
+What becomes of a key depends on its own rows, and on the newest time of their stream at each. So
+before the shuffle, a task that has rows in their order *stamps* them with `$rank` (that order),
+`$newest` and `$number` (among their supplier's). It then sends the buckets *progress*: a row
+without `$tie`, which has a supplier's last stamps. A stream may continue in the next task or
+micro-batch, whose stamps the progress completes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from activebroker.spark.pipeline.buckets import UNWANTED
+from activebroker.spark.pipeline.division import QUERY_BUCKETS, Division
+from activebroker.spark.pipeline.rows import (
+    AT,
+    BUCKET,
+    SUPPLIER,
+    TIE,
+    first_number,
+    groups,
+    in_order,
+)
+
+RANK, NEWEST, NUMBER = "$rank", "$newest", "$number"
+FITS = "$fits"  # false for a row that can be no event, and so has no number
+ABOVE = "\x1fabove"  # follows a prefix of suppliers, in progress with an output watermark
+
+
+@dataclass(slots=True)
+class _Stream:
+    newest: Any = None
+    count: int = 0
+    rank: int = 0
+    buckets: set[int] = field(default_factory=set)
+
+
+def stamp_fields(division: Division) -> list[pa.Field]:
+    types = {RANK: pa.int64(), NEWEST: division.at_type, NUMBER: pa.int64()}
+    return [pa.field(*each) for each in types.items() if division.stamps or division.numbers]
+
+
+def stamped(
+    division: Division, buckets: int, batches: Iterable[pa.RecordBatch]
+) -> Iterator[pa.RecordBatch]:
+    """The wanted rows, and progress. For stamps, a batch comes sorted by supplier and order."""
+    stamps, streams = stamp_fields(division), dict[str, _Stream]()
+    is_one = division.shared and not division.aligned  # all suppliers have one order
+    if stamps and division.setting.streams and (batches := list(batches)):
+        batches = in_order(pa.Table.from_batches(batches), division.order)
+    rank, schema, first = first_number(), None, division.scale.first if division.scale else 0
+    for rows in filter(len, batches):
+        is_event = rows[TIE].is_valid().to_numpy(zero_copy_only=False)
+        fits = rows[FITS].to_numpy(zero_copy_only=False) if FITS in rows.schema.names else is_event
+        newest = np.where(is_event, rows[AT].fill_null(first).to_numpy(), first)
+        newest = np.maximum.accumulate(newest) if is_one else newest
+        ranks, numbers = rank + 2 * np.arange(len(rows)), np.zeros(len(rows), np.int64)
+        rank += 2 * len(rows)
+        parts: Any = [("", np.arange(len(rows)))] * division.tells
+        if stamps or (division.tells and division.setting.streams):
+            parts = (each for each in groups(rows[SUPPLIER]) if is_event[each[1]].any())
+        for supplier, own in parts:
+            stream = streams.setdefault(supplier, _Stream(first))
+            newest[own] = np.maximum.accumulate(np.maximum(newest[own], stream.newest))
+            numbers[own] = stream.count + np.cumsum(fits[own]) - 1
+            last = own[-1]
+            stream.newest, stream.count = newest[last].item(), int(numbers[last]) + 1
+            stream.rank = int(ranks[last]) + 1
+            if division.tells and not division.aligned:
+                stream.buckets.update(rows[BUCKET].to_numpy()[own].tolist())
+        schema = pa.schema([*(each.with_nullable(True) for each in rows.schema), *stamps])
+        more = [pa.array(ranks), pa.array(newest, mask=newest == first), pa.array(numbers)]
+        rows = pa.RecordBatch.from_arrays([*rows.columns, *more[: len(stamps)]], schema=schema)
+        yield rows.filter(pc.not_equal(rows[BUCKET], UNWANTED))
+    if schema is not None:
+        yield from _progress(division, buckets, streams, schema)
+
+
+def _progress(
+    division: Division, buckets: int, streams: dict[str, _Stream], schema: pa.Schema
+) -> Iterator[pa.RecordBatch]:
+    names, first = list(streams), division.scale.first if division.scale else 0
+    if names and not division.setting.streams:  # only the outer ones have rows in other tasks
+        names = [names[0], names[-1], max(names, key=lambda name: streams[name].newest)]
+    everywhere, told = set(names), list[dict[str, Any]]()
+    for name, stream in streams.items():
+        time = stream.newest if division.tells and stream.newest != first else None
+        row = {SUPPLIER: name, AT: time, NEWEST: time, RANK: stream.rank, NUMBER: stream.count}
+        own = used(division, buckets) if name in everywhere else stream.buckets - {UNWANTED}
+        told += (row | {BUCKET: each} for each in own)
+        if len(told) > 10_000:
+            yield pa.RecordBatch.from_pylist(told, schema)
+            told = []
+    if division.setting.streams and division.setting.buckets:
+        # Each bucket gets a state, and checks its layout: another number must not go unnoticed.
+        told += ({SUPPLIER: "", BUCKET: each} for each in range(max(buckets, QUERY_BUCKETS)))
+    if told:
+        yield pa.RecordBatch.from_pylist(told, schema)
+
+
+def used(division: Division, buckets: int) -> range:
+    return range(1 if division.shared and not division.is_divided else buckets)

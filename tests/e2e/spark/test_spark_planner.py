@@ -1,0 +1,216 @@
+"""Several parents, the order of rows, and the division among tasks, against a fabric."""
+
+import random
+from dataclasses import asdict, dataclass, replace
+from datetime import date, timedelta
+from uuid import UUID
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from dataframes_for_tests import plan_of, settings, shown
+
+import activebroker as ab
+from activebroker import windows as w
+from activebroker.core.errors import InvalidFilter
+from activebroker.spark import run
+from activebroker.testing import Publish, run_pipeline
+from activebroker.windows import Aggregate, Count, IntervalJoin, Session, Sum, Tumbling
+
+pytestmark = [
+    pytest.mark.spark,
+    pytest.mark.slow,
+    pytest.mark.timeout(900),
+    pytest.mark.filterwarnings("ignore:PySpark does not yet fully support pandas:FutureWarning"),
+]
+COLUMNS = "n long, card string, at long"
+
+
+@dataclass(frozen=True)
+class Sale:
+    n: int
+    card: str | None
+    at: int
+
+
+def sales(seed, count=60):
+    draw = random.Random(seed)
+    return [Sale(n, draw.choice([None, *"abcde"]), 2 * n + seed - 20) for n in range(count)]
+
+
+def write(rows, path):
+    path.parent.mkdir(exist_ok=True)
+    schema = pa.schema([("n", pa.int64()), ("card", pa.string()), ("at", pa.int64())])
+    pq.write_table(pa.Table.from_pylist([*map(asdict, rows)], schema), path)
+    return str(path)
+
+
+def same(df, expected):
+    assert expected
+    assert shown(each.asDict(True) for each in df.collect()) == shown(map(asdict, expected))
+
+
+class Balance(ab.KeyedFilter):
+    key, time, output, total = "card", "at", Sale, 0
+
+    def enqueue(self, event):
+        self.total += 1 if event.channel == "bought" else -1
+        self.forward(replace(event.content, n=self.total))
+
+
+class Sides(ab.FIFOFilter):
+    output = Sale
+
+    def enqueue(self, event):
+        self.forward(replace(event.content, card=event.channel))
+
+
+def shop(fabric):
+    both = bought, paid = fabric.channel("bought", Sale), fabric.channel("paid", Sale)
+    for how, between in {
+        "inner": (0, 9),
+        "left": (-9, -3),
+        "right": (-5, 7),
+        "full": (-5, 7),
+    }.items():
+        join = IntervalJoin(key="card", time="at", between=between, how=how)
+        pairs = fabric.derive(both, join, name=how)
+        if how == "inner":
+            pairs.derive(Aggregate(Tumbling(4), time="left.at", n=Count()), name="pairs")
+    every = bought.union(paid, name="every")
+    every.derive(Aggregate(Session(5), key="card", time="at", n=Sum("n")), name="visits")
+    fabric.derive(both, Balance, name="balance")
+    fabric.derive(both, Sides, name="sides")
+    odd = bought.map(lambda s: replace(s, n=1 // hash(s.n % 2)), output=Sale, name="odd")
+    fabric.derive([odd, odd], IntervalJoin(key="card", time="at", between=(1, 20)), name="again")
+
+
+GIVEN = {"bought": sales(0), "paid": sales(1)}
+
+
+@pytest.mark.parametrize(
+    "name", ["left", "right", "full", "pairs", "every", "visits", "balance", "sides", "again"]
+)
+def test_several_parents_in_a_batch(spark, tmp_path, name):
+    rows = GIVEN | {"paid": GIVEN["paid"] + [Sale(None, "a", 5)] * (name in ("left", "full"))}
+    frames = run(shop, {n: spark.read.parquet(write(e, tmp_path / n)) for n, e in rows.items()})
+    same(frames[name], run_pipeline(shop, GIVEN)[name].contents)
+    lost = {"left": {"paid": 1}, "full": {"paid": 1}, "again": {"odd": 30}}
+    assert frames.lost == lost.get(name, {})
+    assert ("Join " in plan_of(frames[name])) == (name in ("left", "right", "pairs"))
+    assert list(frames.serial) == ["sides"]
+
+
+def in_a_query(spark, folder, pipeline, name, parts, **options):
+    """One run of the query for each part."""
+    for part in parts:
+        for channel, rows in part.items():
+            write(rows, folder / channel / f"{len([*folder.glob('*/*.parquet')])}.parquet")
+        inputs = {e: spark.readStream.schema(COLUMNS).parquet(str(folder / e)) for e in part}
+        frames = run(pipeline, inputs, **options)
+        writer = frames[name].writeStream.option("checkpointLocation", str(folder / "saved"))
+        writer.trigger(availableNow=True).start(str(folder / "out")).awaitTermination()
+        assert not frames.lost
+    return spark.read.parquet(str(folder / "out"))
+
+
+END = [Sale(0, "end", 1000), Sale(0, "end", 2000)]
+
+
+@pytest.mark.parametrize("name", ["full", "visits"])
+def test_a_query_waits_for_each_parent(spark, tmp_path, name):
+    parts = {"bought": GIVEN["bought"], "paid": []}, {"bought": END, "paid": GIVEN["paid"] + END}
+    found = in_a_query(spark, tmp_path, shop, name, parts)
+    same(found.where("NOT card <=> 'end'"), run_pipeline(shop, GIVEN)[name].contents)
+
+
+def test_a_stream_and_a_batch_are_not_joined(spark, tmp_path):
+    stream = spark.readStream.schema(COLUMNS).parquet(str(tmp_path))
+    with pytest.raises(InvalidFilter, match="make it a table"):
+        run(shop, {"bought": stream, "paid": spark.createDataFrame([], COLUMNS)})
+
+
+class Numbered(ab.FIFOFilter):
+    shared, output, count = True, Sale, 0
+
+    def enqueue(self, event):
+        self.count += 1
+        self.forward(Sale(event.content.n, event.content.card, self.count))
+
+
+class Thirds(ab.KeyedFilter):
+    total = 0
+
+    def key(self, sale):
+        return UUID(int=sale.n % 17)
+
+    def enqueue(self, event):
+        self.total += event.content.n
+        self.forward(replace(event.content, n=self.total))
+
+
+def day_of(sale) -> date:
+    return date(2026, 1, 1) + timedelta(sale.n % 17)
+
+
+MERGED = {"time": "at", "n": Sum("n"), "first": w.First("card"), "cards": w.CountDistinct("card")}
+DIVIDED = {
+    "method": Thirds,
+    "function": Aggregate(Session(40), key=day_of, **MERGED),
+    "tumbling": Aggregate(Tumbling(7), time="at", all=w.Collect("n")),
+    "hopping": Aggregate(w.Hopping(20, 8), **MERGED),
+    "sessions": Aggregate(Session(3), where="n % 9 > 1", **MERGED),
+    "global": Aggregate(w.Global(), **MERGED),
+    "running": Aggregate(w.Global(), emit_every=10, **MERGED),
+    "partial": Aggregate(Session(9), key="card", partial=True, **MERGED),
+}
+
+
+def alone(filter):
+    return lambda fabric: fabric.channel("sales", Sale).derive(filter, name="out")
+
+
+@pytest.mark.parametrize("name", DIVIDED)
+def test_a_step_is_divided(spark, name):
+    df = spark.createDataFrame(sales(0), COLUMNS).selectExpr("*", "n % 3 AS till")
+    frames = run(alone(DIVIDED[name]), {"sales": df}, supplier={"sales": "till"})
+    given = [Publish(each, supplier=str(each.n % 3)) for each in sales(0)]
+    same(frames["out"], run_pipeline(alone(DIVIDED[name]), {"sales": given})["out"].contents)
+    assert (frames.serial, frames.lost) == ({}, {})
+    if name in ("method", "function", "tumbling"):
+        assert len({*frames["out"].selectExpr("spark_partition_id()").collect()}) > 1
+
+
+def test_partial_sessions_in_a_query_lose_nothing(spark, tmp_path):
+    steps, rows = alone(DIVIDED["partial"]), sales(0)
+    found = in_a_query(
+        spark, tmp_path, steps, "out", [{"sales": rows[:32]}, {"sales": rows[32:] + END}]
+    )
+    same(found.where("start < 1000"), run_pipeline(steps, {"sales": rows})["out"].contents)
+
+
+def test_a_query_keeps_its_number_of_buckets(spark, tmp_path):
+    steps, rows = alone(Thirds), sales(0)
+    found = in_a_query(spark, tmp_path, steps, "out", [{"sales": rows}], buckets=40)
+    same(found, run_pipeline(steps, {"sales": rows})["out"].contents)
+    with pytest.raises(Exception, match="buckets or"):
+        in_a_query(spark, tmp_path, steps, "out", [{"sales": END}])
+
+
+def test_early_results_reach_the_next_step_in_time_order(spark):
+    def board(fabric):
+        totals = Aggregate(w.Global(), key="card", time="at", emit_every=60, n=Sum("n"))
+        fabric.channel("sales", Sale).derive(totals).derive(Numbered, name="out")
+
+    rows = [Sale(n, f"c{n}", 60 * n + 1) for n in range(24)]
+    found = run(board, {"sales": spark.createDataFrame(rows, COLUMNS)})["out"]
+    same(found.where("at < 24"), [Sale(n, f"c{n}", n + 1) for n in range(23)])
+
+
+@pytest.mark.parametrize("order", ["timestamp_seconds(1792886400 + n * 1260)", "'x' || n"])
+def test_order_by_has_the_order_of_instants_or_strings(spark, order):
+    """The times are in the hour that Berlin's clocks repeat."""
+    df = spark.createDataFrame(sales(0, 6)[::-1], COLUMNS).selectExpr("*", f"{order} AS place")
+    with settings(spark, "true"):
+        found = run(alone(Numbered), {"sales": df}, order_by={"sales": "place"})["out"]
+        same(found, [replace(each, at=each.n + 1) for each in sales(0, 6)])
