@@ -59,9 +59,10 @@ Names = tuple[str, ...]
 
 
 class Assembly:
-    """`tables` is for `with_tables`, and `lost` and `skip` are for `Chain`."""
+    """`tables` is for `with_tables`, and the others are for `Chain`."""
 
-    def __init__(self, tables: Any, lost: Any, skip: bool) -> None:
+    def __init__(self, tables: Any, lost: Any, skip: bool, is_read: bool = False) -> None:
+        self._is_read = is_read
         self._tables, self._lost, self._skip = tables, lost, skip
         self._has_state = False
         self._counted: set[tuple[object, ...]] = set()  # a step above two branches runs twice
@@ -109,7 +110,7 @@ class Assembly:
         counted = frozenset(paths[each] for each in paths.keys() & self._counted)
         self._counted.update(paths)
         about = source, by_parent, ours, links, reader, schema, target
-        chain = self._chain(*about, self._lost, self._skip, counted)
+        chain = self._chain(*about, self._lost, self._skip, counted, self._is_read or bool(target))
         packs = target is not None and df.isStreaming and not stamp_fields(target.division)
         result = result or schema_of(PACKED if packs else schema, nullable=True)
         if isinstance(before, Rows) or not df.isStreaming:
@@ -137,7 +138,9 @@ class Assembly:
             fields = list(row_schema((step.inlets or [step])[inlet].input, own))[len(HEADER) :]
             fields = [e.with_name(f"{inlet}:{e.name}") if step.inlets else e for e in fields]
             schema = pa.schema([*HEADER, *fields, (BUCKET, pa.int32()), (AT, division.at_type)])
-            target = Target(step.link, division, inlet, buckets)
+            selects = division.aligned and division.tells and step.link.envelope.tracking
+            wanted = step.predicate.to_json() if selects else ""
+            target = Target(step.link, division, inlet, buckets, wanted)
             parts += (self.run(each, own, schema, (step, target)) for each in branches)
         df = united(parts)
         return shuffled(told(df, division, False) if stamp_fields(division) else df, division), True

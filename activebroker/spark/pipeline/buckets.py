@@ -15,13 +15,13 @@ import pyarrow as pa
 from activebroker.core.errors import InvalidFilter
 from activebroker.events import Batch
 from activebroker.events.paths import find_path
-from activebroker.filters import Envelope, Payload
+from activebroker.filters import Payload
 from activebroker.filters.aligned.evaluator import operator_of
 from activebroker.filters.event_time.operator import Operator, key_function_of
 from activebroker.filters.key_selector import Keys
 from activebroker.filters.partitioned.key_hash import group_of
 from activebroker.filters.runners.join_runner import Parents, branch_prefix
-from activebroker.matching.interest import interest_in
+from activebroker.matching.interest import Interest
 from activebroker.matching.selection import rows_for
 from activebroker.spark.pipeline.division import Division
 from activebroker.spark.pipeline.rows import BUCKET, groups
@@ -34,15 +34,18 @@ class Divider:
     """For the events of one `inlet` of a step. `buckets` is their number."""
 
     def __init__(
-        self, division: Division, inlet: int, buckets: int, payload: Payload, envelope: Envelope
+        self,
+        division: Division,
+        inlet: int,
+        buckets: int,
+        payload: Payload,
+        wanted: Interest | None,
     ) -> None:
         self._division, self._inlet, self._buckets = division, division.inlets[inlet], buckets
         self._payload: Any = Parents(payload).of(branch_prefix(self._inlet.parent))[1]
         self._hash = _hash if division.has_first_hash else any_hash
         self._keys: Keys | None = None
-        self._interest = None
-        if division.aligned and envelope.tracking and (division.stamps or division.tells):
-            self._interest = interest_in(envelope.predicate, envelope.input)
+        self._interest = wanted
 
     def columns(self, batch: Batch, suppliers: pa.Array) -> tuple[pa.Array, pa.Array]:
         """`$bucket` and `$at`."""

@@ -20,6 +20,7 @@ from activebroker.filters.aligned.result_times import time_of
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.event_time.output_watermark import Watermarks
 from activebroker.filters.event_time.progress import is_progress
+from activebroker.matching.interest import interest_in
 from activebroker.node.execution.executor import python_runner
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.spark.dataframe.broadcast import kept_in_worker
@@ -62,6 +63,7 @@ class Target:
     division: Division
     inlet: int
     buckets: int
+    wanted: str = ""  # a predicate as JSON, if other rows only advance time
 
 
 @dataclass(frozen=True)
@@ -81,6 +83,7 @@ class Chain:
     lost: Any = None
     skip: bool = False
     counted: frozenset[str] = frozenset()
+    is_read: bool = False  # by a step or a sink, which needs whole events
 
     def start(self) -> ChainRun:
         return ChainRun(self)
@@ -153,9 +156,10 @@ class ChainRun:
             self._feeder = self._feeder_of(division)
         self._name = chain.links[-1].name if chain.links else chain.source
         output = payload_of(chain.links[-1]).output if chain.links else inputs[0]
-        self._writer = Writer(self._name, output, chain.schema, chain.target is not None)
+        self._writer = Writer(self._name, output, chain.schema, chain.is_read)
         if (target := chain.target) is not None:
-            code = payload_of(target.link), target.link.envelope
+            wanted = target.wanted and interest_in(target.wanted, target.link.envelope.input)
+            code = payload_of(target.link), wanted or None
             divider = Divider(target.division, target.inlet, target.buckets, *code)
             self._writer.divide = divider.columns
             self._writer.prefix = f"{target.inlet}:" * (len(target.division.inlets) > 1)

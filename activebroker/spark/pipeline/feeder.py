@@ -15,7 +15,7 @@ from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
 from activebroker.filters import SHARED, FilterRunner, RunResult
 from activebroker.filters.aligned.aligner import Released
-from activebroker.filters.aligned.evaluator import Evaluator, operator_of
+from activebroker.filters.aligned.evaluator import Evaluator
 from activebroker.filters.aligned.operator_runner import EvaluationConsumer, OperatorRunner
 from activebroker.filters.aligned.result_times import as_sent
 from activebroker.filters.aligned.waiting import LATE, TIMELESS, Run
@@ -103,10 +103,9 @@ class Feeder:
         division, runner, parts = self._division, self._runner, groups(rows[SUPPLIER])
         if not division.aligned and division.shared:
             parts = ((name, np.arange(*span)) for name, *span in runs(rows[SUPPLIER]))
-        elif self._consumer is not None and isinstance(runner, RankedRunner):
+        elif self._consumer and runner._payload.cls is Aggregate and not self._prefixes[1:]:
             # Once their order is known, a window does not care whose the events are.
-            if type(operator_of(runner.payload)) is Aggregate and not self._prefixes[1:]:
-                parts = ((name, np.arange(len(rows))) for name in rows[SUPPLIER][:1].to_pylist())
+            parts = ((name, np.arange(len(rows))) for name in rows[SUPPLIER][:1].to_pylist())
         for name, own in parts:
             reader = self._readers[inlet := self._inlet(name)]
             for batch, numbers in reader.of_supplier(self._named(name), rows, own):

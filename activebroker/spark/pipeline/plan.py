@@ -49,7 +49,7 @@ class Plan:
 
     def frame(self, channel: str) -> DataFrame:
         """The contents of a channel, as users of Spark expect them."""
-        rows = self.rows(channel, ordered=False)
+        rows = self.rows(channel, ordered=False, is_read=False)
         if rows.type.untyped:
             return rows.df.select(TEXT)
         own = (
@@ -58,15 +58,16 @@ class Plan:
         )
         return rows.df.select(*own)
 
-    def rows(self, channel: str, ordered: bool = True) -> Rows:
+    def rows(self, channel: str, ordered: bool = True, is_read: bool = True) -> Rows:
         """The events of a channel, which are `ours`, with the whole header.
 
         Unless they are `ordered`, they have no header, and native steps stay native. Rows that no
         step has rebuilt are then not `ours`: they have the input's column types, and are unchecked.
+        If the channel `is_read` by a sink or a table, a tombstone or a subtype fails the job.
         """
         branches = self._planned(channel, ordered, True)
         if ordered or (rows := _bare(branches)) is None:
-            return self._assembly().rows(branches, header=ordered)
+            return self._assembly(is_read).rows(branches, header=ordered)
         rows = self._assembly().whole(rows, names := names_of(rows.type))
         return replace(rows, df=rows.df.select(*map(quoted, names)))
 

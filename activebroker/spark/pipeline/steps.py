@@ -76,7 +76,7 @@ class Step:
             )
         spec, division = None if isinstance(filter, Mapping) else FilterSpec.of(filter), None
         has_state = envelope.stateful or envelope.alignment is not None
-        has_state = has_state if spec is None else remembers(spec.cls, envelope)
+        has_state = has_state if spec is None else remembers(spec.cls, envelope, setting.streams)
         if (has_state or inlets) and not envelope.unites:
             check_order(name, division := by_keys(name, spec, envelope, key, setting))
             division = with_layout(narrowed(division, spec, input), spec)
