@@ -149,7 +149,8 @@ def narrowed(made: Division, spec: FilterSpec | None, type: EventType) -> Divisi
         return made.undivided("with max_jump, an event of any key may confirm a jump")
     if keys == ():
         if cls or made.aligned:
-            return replace(made.undivided("it has no key"), stamps=made.stamps and made.aligned)
+            stamps = made.stamps and made.aligned
+            return replace(made.undivided("it has no key"), stamps=stamps, tells=stamps)
         return made.undivided("it may remember events. If it does not, give it stateless=True")
     if made.stamps and not made.aligned:
         # What a timer forwards has its place at an event that may be in another task.
