@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from activebroker.core.imports import lazy_exports
 
 if TYPE_CHECKING:
-    from activebroker.spark.dataframe.apply import apply
     from activebroker.spark.dataframe.lifted import Vector
     from activebroker.spark.dataframe.transpile import transpile_udfs
     from activebroker.spark.dataframe.udf import udf
+    from activebroker.spark.pipeline.apply import apply
     from activebroker.spark.pipeline.each import apply_each
     from activebroker.spark.pipeline_job import Frames, run
     from activebroker.spark_engine.jobs.place import SparkPlace
@@ -23,7 +23,7 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "dataframe.apply": "apply",
+            "pipeline.apply": "apply",
             "dataframe.transpile": "transpile_udfs",
             "dataframe.udf": "udf",
             ".spark_engine.jobs.place": "SparkPlace",

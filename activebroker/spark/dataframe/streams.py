@@ -117,7 +117,7 @@ class Task:
         streams, numbered = Streams(self), result.insert(0, pa.field("$seq", pa.int64()))
         for _, *columns in batches:
             numbers, rows = streams.acceptable(pa.RecordBatch.from_arrays(columns, self.names))
-            first, places = streams._seq, np.full(len(columns[0]), -1)
+            first, places = streams.seq, np.full(len(columns[0]), -1)
             made = pa.Table.from_batches(streams.shaped(streams.run(rows), numbered), numbered)
             places[numbers[made.column(0).to_numpy() - first]] = np.arange(len(made))
             fields = [each.combine_chunks() for each in made.columns[1:]]
@@ -139,20 +139,78 @@ class Task:
         yield from streams.shaped(streams.end(), result)
 
 
-class Streams:
+class Reporter:
+    """Fails the job for the rows that a task loses, or counts them."""
+
+    def __init__(self, task: Task, type: EventType) -> None:
+        self._task, self._type = task, type
+        self.seq = 0  # the number of the next row
+
+    def acceptable(
+        self, rows: pa.RecordBatch, among: pa.Array | None = None
+    ) -> tuple[npt.NDArray[np.int64], pa.RecordBatch]:
+        """The rows that can be events, and their numbers. Only those `among` a mask are checked.
+
+        Raises: EventRefused, unless the others are to be skipped.
+        """
+        bad = np.zeros(rows.num_rows, np.bool_)
+        misfits = [(missing_in(rows, p), refusal(self._type, p)) for p in self._task.required]
+        misfits += [(changing_in(rows, *c), change_refused(*c)) for c in self._task.converted]
+        for found, why in misfits:
+            unfit = found if among is None else found & among.to_numpy(zero_copy_only=False)
+            if unfit.any():
+                bad |= unfit
+                text = f"DataFrame, row {self.seq + int(np.argmax(unfit))}, {why}"
+                if not self._task.skip:
+                    raise alone(EventRefused(f"{text}. {SKIP}"))
+        if not bad.any():
+            return np.arange(rows.num_rows), rows
+        self._task.lose(int(bad.sum()), text)
+        return np.flatnonzero(~bad), rows.filter(pa.array(~bad))
+
+    def shaped(self, result: RunResult, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
+        """The output as columns of `schema`. A row that does not fit them fails."""
+        for batch in filter(len, result.batches):
+            yield from self._shaped(batch, schema)
+
+    def _shaped(self, batch: Batch, schema: pa.Schema) -> list[pa.RecordBatch]:
+        def part(rows: Sequence[int]) -> pa.RecordBatch:
+            return reshaped(batch.columns.slice(rows[0], len(rows)), schema)
+
+        def fail(row: int, error: BaseException) -> None:
+            where = self._task.envelope.name, batch.supplier, int(batch.seqs[row])
+            failure = Failure("DataFrame", *where, error_line(error), "", sketch_of(batch, row))
+            self.told(RunResult(failures=[failure]))
+
+        return piecewise(range(len(batch)), part, fail)
+
+    def told(self, result: RunResult) -> RunResult:
+        """The result; what the filter raised is raised here, or counted."""
+        if result.failures:
+            first: Failure = result.failures[0]
+            whose = repr(first.supplier) if first.supplier else "its partition"
+            where = f"on row {first.seq}" if first.seq >= 0 else "in a hook"
+            row = first.content and f": {first.content}"
+            text = f"{shortened(first.error, 500)}, {where} of {whose}{row}\n{first.traceback}"
+            if not self._task.skip:
+                raise alone(FilterStopped(f"Filter {first.filter} raised {text}{SKIP}"))
+            self._task.lose(len(result.failures), text)
+        if result.late:
+            first = result.late_samples[0]
+            why = first.error.removesuffix(".")
+            self._task.lose(result.late, f"{why}, on row {first.seq}: {first.content}")
+        return result
+
+
+class Streams(Reporter):
     """The streams of a partition, one after the other; or one of all (`shared`)."""
 
     def __init__(self, task: Task) -> None:
-        self._task = task
-        payload = self._unpack(task.envelope)
-        self._type = payload.input.project(projection.of(zip(task.names)))
+        payload = unpack(task.envelope, KEY)
+        super().__init__(task, payload.input.project(projection.of(zip(task.names))))
         self._runner = self._make_runner(payload)
         self._stream: str | None = None
-        self._seq = 0
         self._paused: dict[str | None, int] = {}  # the next `seq` of the others, if they are shared
-
-    def _unpack(self, envelope: Envelope) -> Payload:
-        return unpack(envelope, KEY)
 
     def _make_runner(self, payload: Payload) -> FilterRunner:
         envelope = self._task.envelope
@@ -174,19 +232,19 @@ class Streams:
         if stream == self._stream:
             return RunResult()
         if self._task.envelope.shared:
-            self._paused[self._stream] = self._seq
-            self._stream, self._seq = stream, self._paused.get(stream, 0)
+            self._paused[self._stream] = self.seq
+            self._stream, self.seq = stream, self._paused.get(stream, 0)
             return RunResult()
-        ended, self._stream, self._seq = self._supplier, stream, 0
-        return self._told(self._runner.run([ended]))
+        ended, self._stream, self.seq = self._supplier, stream, 0
+        return self.told(self._runner.run([ended]))
 
     def run(self, rows: pa.RecordBatch) -> RunResult:
         """Run the filter over the next rows."""
-        first, self._seq = self._seq, self._seq + rows.num_rows
+        first, self.seq = self.seq, self.seq + rows.num_rows
         batches = from_table(
             self._type, rows, "DataFrame", self._supplier, first, time.time_ns(), Origin.PYTHON
         )
-        return self._told(self._runner.run(batches))
+        return self.told(self._runner.run(batches))
 
     def run_values(self, values: Sequence[Any]) -> RunResult:
         """Run the filter over one row, as Spark gives it to a function that is not vectorized."""
@@ -197,13 +255,13 @@ class Streams:
                 for field, value in fields
             ]
         except pa.ArrowException as error:
-            raise alone(EventRefused(f"DataFrame, row {self._seq}: {error}")) from None
+            raise alone(EventRefused(f"DataFrame, row {self.seq}: {error}")) from None
         return self.run(self.acceptable(pa.RecordBatch.from_arrays(row, self._task.names))[1])
 
     def kept(self, rows: pa.RecordBatch) -> npt.NDArray[np.int64]:
         """Which of the next rows the filter forwards, as they are."""
         numbers, rows = self.acceptable(rows)
-        first = self._seq
+        first = self.seq
         seqs = [batch.seqs - first for batch in self.run(rows).batches]
         found = np.concatenate(seqs) if seqs else np.empty(0, np.int64)
         if len(found) > 1 and (np.diff(found) <= 0).any():
@@ -213,65 +271,13 @@ class Streams:
             )
         return numbers[found]
 
-    def acceptable(self, rows: pa.RecordBatch) -> tuple[npt.NDArray[np.int64], pa.RecordBatch]:
-        """The rows that can be events, and their numbers.
-
-        Raises: EventRefused, unless the others are to be skipped.
-        """
-        bad = np.zeros(rows.num_rows, np.bool_)
-        misfits = [(missing_in(rows, p), refusal(self._type, p)) for p in self._task.required]
-        misfits += [(changing_in(rows, *c), change_refused(*c)) for c in self._task.converted]
-        for unfit, why in misfits:
-            if unfit.any():
-                bad |= unfit
-                text = f"DataFrame, row {self._seq + int(np.argmax(unfit))}, {why}"
-                if not self._task.skip:
-                    raise alone(EventRefused(f"{text}. {SKIP}"))
-        if not bad.any():
-            return np.arange(rows.num_rows), rows
-        self._task.lose(int(bad.sum()), text)
-        return np.flatnonzero(~bad), rows.filter(pa.array(~bad))
-
     def end(self) -> RunResult:
         """No rows come any more."""
-        return self._told(self._runner.end_all())
-
-    def shaped(self, result: RunResult, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        """The output as columns of `schema`. A row that does not fit them fails."""
-        for batch in filter(len, result.batches):
-            yield from self._shaped(batch, schema)
-
-    def _shaped(self, batch: Batch, schema: pa.Schema) -> list[pa.RecordBatch]:
-        def part(rows: Sequence[int]) -> pa.RecordBatch:
-            return reshaped(batch.columns.slice(rows[0], len(rows)), schema)
-
-        def fail(row: int, error: BaseException) -> None:
-            where = self._task.envelope.name, batch.supplier, int(batch.seqs[row])
-            failure = Failure("DataFrame", *where, error_line(error), "", sketch_of(batch, row))
-            self._told(RunResult(failures=[failure]))
-
-        return piecewise(range(len(batch)), part, fail)
+        return self.told(self._runner.end_all())
 
     @property
     def _supplier(self) -> str:
         return self._stream or ""
-
-    def _told(self, result: RunResult) -> RunResult:
-        """The result; what the filter raised is raised here, or counted."""
-        if result.failures:
-            first: Failure = result.failures[0]
-            whose = repr(first.supplier) if first.supplier else "its partition"
-            where = f"on row {first.seq}" if first.seq >= 0 else "in a hook"
-            row = first.content and f": {first.content}"
-            text = f"{shortened(first.error, 500)}, {where} of {whose}{row}\n{first.traceback}"
-            if not self._task.skip:
-                raise alone(FilterStopped(f"Filter {first.filter} raised {text}{SKIP}"))
-            self._task.lose(len(result.failures), text)
-        if result.late:
-            first = result.late_samples[0]
-            why = first.error.removesuffix(".")
-            self._task.lose(result.late, f"{why}, on row {first.seq}: {first.content}")
-        return result
 
 
 @kept_in_worker(4)

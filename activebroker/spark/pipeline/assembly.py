@@ -157,6 +157,8 @@ def conditions(rows: Rows, names: Names, step: Step | None) -> tuple[str | None,
     """In SQL, the rows that matter to a step, and those that can be no events."""
     from predicate_extract.backends.sql import where
 
+    if rows.conditions is not None:
+        return rows.conditions
     if step is not None and not (type := rows.type).untyped:
         with suppress(ActiveBrokerError):
             (frame := Frame.of(rows.df)).event_type(type.cls)
@@ -216,7 +218,7 @@ def _divided(rows: Rows, names: Names, step: Step, division: Division, buckets: 
     bucket = f.pmod(hash, f.lit(buckets)).cast("int")
     if wanted is not None and not _needs_all(division):
         df = df.filter(wanted)
-    elif wanted is not None and (division.tells or stamp_fields(division)):
+    elif wanted is not None and division.tells:
         bucket = f.when(f.expr(wanted), bucket).otherwise(UNWANTED)
     row = "0L" if df.isStreaming else "monotonically_increasing_id()"
     made = {TIME: "0L", SEQ: row, TIE: row, AT: "CAST(NULL AS BIGINT)"}

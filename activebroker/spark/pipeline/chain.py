@@ -261,9 +261,13 @@ def _new_runner(link: Link, skip: bool) -> FilterRunner:
     envelope = link.envelope if skip else msgspec.structs.replace(link.envelope, on_error="stop")
     if envelope.reads:  # a batch has one reader here: its fields cost less than events to share
         envelope = msgspec.structs.replace(envelope, only_looks=False)
-    if issubclass((payload := payload_of(link)).cls, Operator):
-        return RankedRunner(payload, envelope, link.name)
-    return python_runner(payload, envelope, StageSpec(1, link.name, "python", envelope, owner=""))
+    return runner_of(payload_of(link), envelope, link.name)
+
+
+def runner_of(payload: Payload, envelope: Envelope, channel: str) -> FilterRunner:
+    if issubclass(payload.cls, Operator):
+        return RankedRunner(payload, envelope, channel)
+    return python_runner(payload, envelope, StageSpec(1, channel, "python", envelope, owner=""))
 
 
 _model_runner = kept_in_worker(8)(_new_runner)  # for its later partitions and micro-batches

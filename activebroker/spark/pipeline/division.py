@@ -27,6 +27,7 @@ from activebroker.windows.grid import Grid
 
 Sort = Literal["all", "windows", "none"]
 QUERY_BUCKETS = 32  # of a query without the option `buckets`; stored states have their numbers
+JUMPS = "an event of any key may confirm a jump beyond its max_jump"
 NEW_QUERY = "Give buckets=, with a new checkpointLocation"
 
 
@@ -146,7 +147,7 @@ def narrowed(made: Division, spec: FilterSpec | None, type: EventType) -> Divisi
     """A division `by_keys`, as far as the results and the stored states of a step allow it."""
     setting, keys, cls = made.setting, made.inlets[0].keys, _keyed(spec)
     if made.watermark.max_jump is not None and (setting.streams or made.stamps):
-        return made.undivided("with max_jump, an event of any key may confirm a jump")
+        return made.undivided(JUMPS)
     if keys == ():
         if cls or made.aligned:
             stamps = made.stamps and made.aligned

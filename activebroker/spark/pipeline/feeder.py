@@ -73,6 +73,9 @@ class Feeder:
         self._scale: Any = division.scale
         self._prefixes = [each.parent and branch_prefix(each.parent) for each in division.inlets]
         self._consumer, self._count = None, 0
+        # Once their order is known, a window does not care whose the events are.
+        is_window = runner._payload.cls is Aggregate and len(readers) == 1
+        self._ignores_suppliers = is_window and is_placed(division) and division.by_time
         if is_placed(division):
             self._consumer = self._runner.consumer(SHARED)
 
@@ -103,9 +106,8 @@ class Feeder:
         division, runner, parts = self._division, self._runner, groups(rows[SUPPLIER])
         if not division.aligned and division.shared:
             parts = ((name, np.arange(*span)) for name, *span in runs(rows[SUPPLIER]))
-        elif self._consumer and runner._payload.cls is Aggregate and not self._prefixes[1:]:
-            # Once their order is known, a window does not care whose the events are.
-            parts = ((name, np.arange(len(rows))) for name in rows[SUPPLIER][:1].to_pylist())
+        elif self._ignores_suppliers and len(rows):
+            parts = iter([("", np.arange(len(rows)))])
         for name, own in parts:
             reader = self._readers[inlet := self._inlet(name)]
             for batch, numbers in reader.of_supplier(self._named(name), rows, own):

@@ -44,6 +44,7 @@ class Rows:
     type: EventType
     ours: bool = False
     rest: Branches = ()
+    conditions: tuple[str | None, list[str]] | None = None  # if they are known; see `assembly`
 
     @classmethod
     def given(
@@ -67,7 +68,7 @@ class Rows:
                 )
         if supplier is not None:
             name = given_column(df, supplier).cast("string")
-            header.append(f.when(f.length(name) > 0, name).otherwise(NAMELESS).alias(SUPPLIER))
+            header.append(with_name(name).alias(SUPPLIER))
         is_text, every = df.dtypes == [(TEXT, "string")], [*map(quoted, df.columns)]
         if order_by is not None:
             df = numbered(df, [given_column(df, order_by)])
@@ -93,6 +94,12 @@ class Rows:
 
         is_given = SUPPLIER in self.df.columns
         return column(SUPPLIER) if is_given else f.lit(self.channel).alias(SUPPLIER)
+
+
+def with_name(supplier: Column) -> Column:
+    from pyspark.sql import functions as f
+
+    return f.when(f.length(supplier) > 0, supplier).otherwise(NAMELESS)
 
 
 def numbered(df: DataFrame, order: list[Column]) -> DataFrame:

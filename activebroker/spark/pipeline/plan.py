@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 from activebroker import windows
 from activebroker.core.errors import ActiveBrokerError
-from activebroker.spark.dataframe.apply import applied
 from activebroker.spark.dataframe.frame import Frame, column, quoted, schema_of
 from activebroker.spark.dataframe.lifted import presented
+from activebroker.spark.pipeline.apply import applied
 from activebroker.spark.pipeline.assembly import Assembly, united
 from activebroker.spark.pipeline.chain import FAILURE
+from activebroker.spark.pipeline.division import Setting
 from activebroker.spark.pipeline.inputs import Branches, Pending, Rows, numbered, row_schema
 from activebroker.spark.pipeline.native_joins import joined
 from activebroker.spark.pipeline.rows import SEQ, SUPPLIER, TEXT, TIE, TIME, names_of
@@ -159,7 +160,15 @@ class Plan:
         lost = self._lost and _LostAt(self._lost, step.link.name)
         try:
             made = applied(
-                df, step.filter, step.input.cls, None, (), self._skip, lost, unsure.append
+                df,
+                step.filter,
+                step.input.cls,
+                None,
+                [],
+                self._skip,
+                lost,
+                Setting(streams=df.isStreaming),
+                unsure.append,
             )
         except (Unfaithful, ActiveBrokerError):
             return None

@@ -12,8 +12,8 @@ from dataframes_for_tests import plan_of, settings, shown
 
 import activebroker as ab
 from activebroker import windows as w
-from activebroker.core.errors import InvalidFilter
-from activebroker.spark import run
+from activebroker.core.errors import InvalidArgument, InvalidFilter
+from activebroker.spark import apply, run
 from activebroker.testing import Publish, run_pipeline
 from activebroker.windows import Aggregate, Count, IntervalJoin, Session, Sum, Tumbling
 
@@ -214,3 +214,63 @@ def test_order_by_has_the_order_of_instants_or_strings(spark, order):
     with settings(spark, "true"):
         found = run(alone(Numbered), {"sales": df}, order_by={"sales": "place"})["out"]
         same(found, [replace(each, at=each.n + 1) for each in sales(0, 6)])
+
+
+class Visits(ab.KeyedFilter):
+    key, time, ttl, lateness, output, count = "card", "at", 10, 0, Sale, 0
+
+    def enqueue(self, event):
+        self.count += 1
+
+    def on_expire(self):
+        self.forward(Sale(self.count, self.key, 0))
+
+    def on_end(self):
+        self.forward(Sale(self.count, self.key, 1))
+
+
+@pytest.mark.parametrize(
+    ("filter", "sort", "is_sorted"),
+    [
+        (Visits, "all", True),
+        (Visits, "windows", False),
+        (Numbered, "all", False),
+        (DIVIDED["function"], "windows", True),
+        (DIVIDED["function"], "none", False),
+        (DIVIDED["tumbling"], "none", False),
+    ],
+)
+def test_apply_and_run_agree_with_a_fabric_in_each_order(spark, filter, sort, is_sorted):
+    rows = [Sale(n, "abc"[n % 3], at) for n, at in enumerate([3, 100, 1, 2, 101, 4, 130, 102])]
+    given = sorted(rows, key=lambda each: each.at) if is_sorted else rows
+    expected = run_pipeline(alone(filter), {"sales": given})["out"]
+    df, lost = spark.createDataFrame(rows, COLUMNS), spark.sparkContext.accumulator(0)
+    frames = run(alone(filter), {"sales": df}, sort_by_time=sort)
+    same(frames["out"], expected.contents)
+    same(apply(df, filter, event_type=Sale, sort_by_time=sort, lost=lost), expected.contents)
+    assert lost.value == frames.lost.get("out", 0) == len(expected.errors)
+
+
+@pytest.mark.parametrize("filter", [Visits, Thirds, DIVIDED["hopping"]])
+def test_apply_needs_no_single_partition(spark, filter):
+    df = spark.createDataFrame(sales(0)[::-1], COLUMNS)
+    made = apply(df, filter, event_type=Sale, order_by=(-df.n).desc(), sort_by_time="windows")
+    assert "SinglePartition" not in made._jdf.queryExecution().executedPlan().toString()
+    same(made, run_pipeline(alone(filter), {"sales": sales(0)})["out"].contents)
+
+
+def test_apply_divides_a_query_by_a_key_method(spark, tmp_path):
+    write(sales(0)[::-1], tmp_path / "in" / "0.parquet")
+    df = spark.readStream.schema(COLUMNS).parquet(str(tmp_path / "in"))
+    writer = apply(df, Thirds, order_by="n", buckets=5).writeStream.trigger(availableNow=True)
+    writer.start(out := str(tmp_path / "out"), checkpointLocation=f"{out} saved").awaitTermination()
+    same(spark.read.parquet(out), run_pipeline(alone(Thirds), {"sales": sales(0)})["out"].contents)
+
+
+@pytest.mark.parametrize("option", [{"sort_by_time": True}, {"buckets": 0}])
+def test_a_wrong_option_is_refused(spark, option):
+    df = spark.createDataFrame([], COLUMNS)
+    with pytest.raises(InvalidArgument, match=next(iter(option))):
+        apply(df, Thirds, **option)
+    with pytest.raises(InvalidArgument, match=next(iter(option))):
+        run(alone(Thirds), {"sales": df}, **option)

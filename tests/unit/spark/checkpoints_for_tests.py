@@ -15,8 +15,12 @@ import pyarrow as pa
 import activebroker as ab
 from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
-from activebroker.spark.dataframe.keyed_streams import BUCKET, SUPPLIER, KeyedTask
 from activebroker.spark.dataframe.streams import KEY, Task
+from activebroker.spark.pipeline.chain import Link
+from activebroker.spark.pipeline.division import Setting
+from activebroker.spark.pipeline.one_step import AppliedChain, division_of
+from activebroker.spark.pipeline.rows import AT, BUCKET, HEADER, SEQ, SUPPLIER, TIE, TIME
+from activebroker.spark.pipeline.shuffle import packed
 
 STORED = Path(__file__).with_name("stored")
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
@@ -78,25 +82,54 @@ AFTER = [Sale("a", 4, 3), Sale("b", 11, 1)]
 EXPECTED = [Sale("a", 4, 123), Sale("a", 11, -123), Sale("b", 11, 6)]
 
 
+class Applied:
+    """The tasks of `apply` with an `order_by`, without Spark."""
+
+    def __init__(self, filter, cls, streams=True, numbers=False, lost=None):
+        spec, self._type = FilterSpec.of(filter), (type := EventType.of(cls))
+        envelope = pack(spec, type, analyse(spec, type), key=KEY)
+        task = Task(envelope, tuple(type.schema.names), (), skip=False, lost=lost)
+        self.division = division_of(spec, envelope, Setting("none", streams=streams), numbers)
+        link = Link(spec.name, envelope, KEY, self.division)
+        result = pa.schema(list(spec.output_type(type).schema))
+        self.chain = AppliedChain("", (task.names,), False, (link,), link, result, task=task)
+
+    def rows(self, events):
+        """Of tuples of a supplier, a bucket, a place in the order, and a content."""
+        schema = pa.schema([*HEADER, (AT, pa.int64()), (BUCKET, pa.int32()), *self._type.schema])
+        rows = [
+            {SUPPLIER: "" if who is None else f"={who}", TIME: 0, SEQ: seq, TIE: 0}
+            | {AT: content.at, BUCKET: bucket, **vars(content)}
+            for who, bucket, seq, content in events
+        ]
+        return pa.RecordBatch.from_pylist(rows, schema)
+
+    def packed(self, *parts):
+        """What one task sends to each bucket."""
+        sent = {}
+        for batch in packed(self.division, 32, map(self.rows, parts)):
+            for row in batch.to_pylist():
+                sent.setdefault(row[BUCKET], []).append(row)
+        return sent
+
+    def step(self, rows, state):
+        made = map(pa.RecordBatch.from_pandas, self.chain.step(iter([pd.DataFrame(rows)]), state))
+        return [row for batch in self.chain.unpacked(made) for row in batch.to_pylist()]
+
+
 class Bucket:
     """The state that Spark keeps of a group, and the micro-batches that change it."""
 
     def __init__(self, filter, state=None):
-        spec, type = FilterSpec.of(filter), EventType.of(Sale)
-        envelope = pack(spec, type, analyse(spec, type), key=KEY)
-        task = Task(envelope, tuple(type.schema.names), (), skip=False, lost=None)
-        self._keyed = KeyedTask(task, "at", False, pa.schema(list(type.schema)))
+        self._applied = Applied(filter, Sale)
         self.exists, self.get = state is not None, (state,)
 
     def update(self, state):
         self.exists, self.get = True, state
 
     def run(self, sales):
-        rows = [{SUPPLIER: "till", BUCKET: 0, **vars(sale)} for sale in sales]
-        packed = next(self._keyed.packed(iter([pa.RecordBatch.from_pylist(rows)])))
-        frames = self._keyed.step(iter([pd.DataFrame(packed.to_pylist())]), self)
-        made = (pa.RecordBatch.from_pandas(frame) for frame in frames)
-        return [Sale(**row) for batch in self._keyed.unpacked(made) for row in batch.to_pylist()]
+        sent = self._applied.packed([("till", 0, n, sale) for n, sale in enumerate(sales)])
+        return [Sale(**row) for row in self._applied.step(sent[0], self)]
 
 
 if __name__ == "__main__":

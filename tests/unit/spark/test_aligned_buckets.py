@@ -10,18 +10,12 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from types import SimpleNamespace
 
-import pandas as pd
-import pyarrow as pa
 import pytest
+from checkpoints_for_tests import Applied
 
 from activebroker.core.errors import PayloadRefused
-from activebroker.events import EventType
-from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.patterns import Pattern
-from activebroker.spark.dataframe.aligned_streams import AlignedTask
 from activebroker.spark.dataframe.checkpoints import FORMAT
-from activebroker.spark.dataframe.keyed_streams import BUCKET, SUPPLIER
-from activebroker.spark.dataframe.streams import KEY, Task
 from activebroker.testing import Publish, run_filter
 from activebroker.windows import Aggregate, Collect, Count, Fold, Session, Sum, Tumbling
 
@@ -46,27 +40,19 @@ class Sale:
 class Query:
     """Two buckets, with the states that Spark keeps of them."""
 
-    def __init__(self, filter, time="at", states=None):
-        spec, type = FilterSpec.of(filter), EventType.of(Sale)
-        envelope = pack(spec, type, analyse(spec, type), key=KEY)
+    def __init__(self, filter, states=None):
         self.lost, self.states = [], states or {}
         lost = SimpleNamespace(add=self.lost.append)
-        task = Task(envelope, tuple(type.schema.names), (), skip=False, lost=lost)
-        self._task = AlignedTask(task, time, True, pa.schema(list(spec.output_type(type).schema)))
+        self._applied = Applied(filter, Sale, numbers=True, lost=lost)
 
     def run(self, sales):
-        divided = self._task.time is not None
-        rows = [{SUPPLIER: who, BUCKET: sale.shop * divided, **vars(sale)} for who, sale in sales]
-        made = []
-        for packed in list(self._task.packed(iter([pa.RecordBatch.from_pylist(rows)])))[:2]:
-            (row,) = packed.to_pylist()
-            number = row[BUCKET]
+        divided, made = self._applied.division.is_divided, []
+        rows = [(who, sale.shop * divided, n, sale) for n, (who, sale) in enumerate(sales)]
+        for number, sent in sorted(self._applied.packed(rows).items())[:2]:
             state = SimpleNamespace(exists=number in self.states, get=self.states.get(number))
             state.update = lambda new, number=number: self.states.update({number: new})
-            made += map(
-                pa.RecordBatch.from_pandas, self._task.step(iter([pd.DataFrame([row])]), state)
-            )
-        return [row for batch in self._task.unpacked(iter(made)) for row in batch.to_pylist()]
+            made += self._applied.step(sent, state)
+        return made
 
 
 def sales(seed, delays=(0, 0, 0, 3, 5)):
@@ -97,7 +83,7 @@ def test_one_bucket_bounds_jumps():
     filter = Aggregate(Tumbling(10), **TIMED, max_jump=100, n=Count())
     rows = sales(0)
     rows.insert(20, ("a", Sale(1, 500, 10)))
-    query = Query(filter, time=None)
+    query = Query(filter)
     found = query.run(rows[:21]) + query.run(rows[21:])
     assert (sorted(map(repr, found)), sum(query.lost)) == expected(filter, rows)
     assert sum(query.lost) < 20

@@ -16,6 +16,7 @@ from activebroker.core import combinations
 from activebroker.core.combinations import Feature
 from activebroker.core.errors import EventTypeError, InvalidArgument, UnknownField
 from activebroker.events import EventType
+from activebroker.events.paths import path_of
 from activebroker.filters import (
     FIFOFilter,
     FilterSpec,
@@ -26,7 +27,6 @@ from activebroker.filters import (
 from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.shipping.partitioning import remembers
 from activebroker.filters.shipping.projection import needed
-from activebroker.spark.dataframe.aligned import apply_aligned, is_aligned
 from activebroker.spark.dataframe.broadcast import broadcast_tables, with_tables
 from activebroker.spark.dataframe.conversions import converted
 from activebroker.spark.dataframe.error_messages import Words
@@ -46,10 +46,14 @@ from activebroker.spark.dataframe.frame import (
     wanted_rows,
 )
 from activebroker.spark.dataframe.header import HeaderUse
-from activebroker.spark.dataframe.keyed import apply_keyed
 from activebroker.spark.dataframe.lifted import CHANGED_VARIANT, changing, lowered, plain
 from activebroker.spark.dataframe.native_transforms import is_file_scan, transformed
 from activebroker.spark.dataframe.streams import KEY, Task, skips
+from activebroker.spark.pipeline import one_step
+from activebroker.spark.pipeline.division import Setting
+from activebroker.spark.pipeline.inputs import Rows, with_name
+from activebroker.spark.pipeline.rows import SEQ
+from activebroker.spark.pipeline.shuffle import time_in_sql
 from activebroker.spark_engine.jobs.columns import arrow_of
 from activebroker.spark_engine.jobs.executors import check
 from activebroker.spark_engine.jvm.session import require_extra
@@ -77,6 +81,8 @@ def apply(
     order_by: str | Column | Sequence[str | Column] = (),
     on_error: Literal["raise", "skip"] = "raise",
     lost: Accumulator[int] | None = None,
+    sort_by_time: Literal["all", "windows", "none"] | None = None,
+    buckets: int | None = None,
 ) -> DataFrame:
     """Run a filter over a DataFrame: its rows are the events' contents.
 
@@ -100,6 +106,9 @@ def apply(
     than the lateness; in a streaming query also if it is so behind an earlier micro-batch. Such a
     row still counts in an open window. Late rows are dropped, logged, and counted in `lost`.
 
+    `sort_by_time` and `buckets` are as for `run`. The default is "all" without `order_by`, and
+    "none" with it. If you give a value and no `order_by`, a batch has the order of its DataFrame.
+
     A row on which the filter raises fails the job; so does a null in a field that the filter reads
     and that may not be null. With `on_error="skip"` such rows are dropped, logged as a warning, and
     counted in `lost`.
@@ -111,7 +120,12 @@ def apply(
     """
     skip = skips(on_error)
     require_extra()
-    return applied(df, filter, event_type, supplier, order_by, skip, lost)
+    several = isinstance(order_by, Sequence) and not isinstance(order_by, str)
+    order = [given_column(df, each) for each in (order_by if several else [order_by])]
+    sort = ("none" if order else "all") if sort_by_time is None else sort_by_time
+    setting = Setting(sort, buckets, df.isStreaming, is_first=True, is_last=True)
+    keeps_order = sort_by_time is not None and not order
+    return applied(df, filter, event_type, supplier, order, skip, lost, setting, None, keeps_order)
 
 
 def applied(
@@ -119,17 +133,19 @@ def applied(
     filter: object,
     event_type: type | None,
     supplier: str | Column | None,
-    order_by: str | Column | Sequence[str | Column],
+    order: list[Column],
     skip: bool,
     lost: Any,
+    setting: Setting,
     hand_over: Callable[[DataFrame], None] | None = None,
+    keeps_order: bool = False,
 ) -> DataFrame:
     """As `apply`. With `hand_over`, the result is native: that gets the few rows that only Python
     can decide, and Unfaithful is raised where all would go to Python."""
-    from activebroker.spark.dataframe.native_windows import is_selected_by_spark  # needs the extra
+    from pyspark.sql import functions as f
 
-    several = isinstance(order_by, Sequence) and not isinstance(order_by, str)
-    order = [given_column(df, each) for each in (order_by if several else [order_by])]
+    from activebroker.spark.dataframe.native_windows import NativeWindows, is_selected_by_spark
+
     spec = FilterSpec.of(filter)
     frame = Frame.of(df)
     type = spec.input_type(frame.event_type(event_type))
@@ -153,13 +169,20 @@ def applied(
     schema = frame.meant(type)
     # Rows that the predicate drops have their numbers too, and advance a keyed filter's watermark.
     moves_time = envelope.tracking is not None and issubclass(spec.cls, KeyedFilter)
-    where = _where(TRUE if header.numbers or moves_time else extraction.predicate, schema)
+    predicate = TRUE if header.numbers or moves_time else extraction.predicate
+    where = _where(predicate, schema)
     nulls, numbers = required(type, schema), list(converted(schema))
     deciding = {str(field.path[0]) for field in extraction.predicate.fields() if field.path}
     at_risk = where.raised or any(path[0] in deciding for path in (*nulls, *dict(numbers)))
     told = not skip and (extraction.raises or not where.raised)
     native = envelope.exact and where.exact and (told or not at_risk)
-    aligned = is_aligned(df, spec, envelope)
+    division = None
+    if issubclass(spec.cls, KeyedFilter | Operator) and not native:
+        # The `causes` of a match have the numbers of its rows.
+        has_causes = spec.operator is not None and not isinstance(spec.operator, Aggregate)
+        is_counted = header.numbers or (has_causes and (df.isStreaming or bool(order)))
+        division = one_step.division_of(spec, envelope, setting, is_counted)
+    aligned = division is not None and division.aligned
     selects = extraction.as_it_is and spec.output is None and not issubclass(spec.cls, KeyedFilter)
     need = needed(spec, type, found=extraction, tables=envelope.tables)
     paths = None if need.passes_on and not selects else need.projection
@@ -193,11 +216,22 @@ def applied(
         return _raising(df, spec, task, extraction, where, type)
 
     stream = None if supplier is None else _texts(df, supplier)
-    if aligned:
-        df = _unchanging(df, frame, spec, task)
-        made = apply_aligned(df, task, spec, type, stream, order, wanted, hand_over is not None)
-        return made if spec.operator else _as_given(made, frame, spec, type)
     output = spec.output_type(type)
+    if division is not None:
+        result = forwarded(df, type.schema.names, output.cls if spec.operator else spec.output)
+        if division.by_time and division.scale and not (df.isStreaming or order or envelope.tables):
+            with suppress(Unfaithful):
+                windows = NativeWindows(spec.operator, type, schema)
+                path = path_of(type, division.inlets[0].time or "")
+                time = time_in_sql(df, path, division.scale, task.misfits())
+                name = named(None if stream is None else with_name(stream))
+                return windows.results(df.filter(wanted or "TRUE"), task, time, name, result)
+        if hand_over is not None:
+            raise Unfaithful
+        conditions = wanted if aligned else None, task.misfits()
+        rows = Rows("DataFrame", _unchanging(df, frame, spec, task), type, conditions=conditions)
+        made = one_step.results(rows, task, spec, predicate, division, stream, order, result)
+        return made if spec.operator else _as_given(made, frame, spec, type)
     copies_lifted = frame.lifted and spec.output is None
     if envelope.transform and not (
         envelope.tables or output.untyped or order or stream is not None or copies_lifted
@@ -215,10 +249,10 @@ def applied(
         raise Unfaithful
     check(df.sparkSession)
     df = df if selects else _unchanging(df, frame, spec, task)
-    if issubclass(spec.cls, KeyedFilter):
-        made = apply_keyed(df, task, spec, type, stream, order, header.numbers)
-        return _as_given(made, frame, spec, type)
-    if order or stream is not None:
+    if keeps_order and keeps_state:
+        df = df.withColumn(SEQ, f.monotonically_increasing_id())
+        df = _in_order(df, None if spec.cls.shared else stream, [column(SEQ)]).drop(SEQ)
+    elif order or stream is not None:
         df = _in_order(df, None if spec.cls.shared else stream, order)
     elif keeps_state or (counts and not df.isStreaming):
         log.warning(

@@ -1,0 +1,238 @@
+"""The keyed filter, window or pattern of `apply`, as a pipeline of one step.
+
+Its queries have stored their states by Spark's hash of the key, with layouts of their own, and with
+a "=" before the name of each supplier that is not null. All that must stay.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from time import time_ns
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import pyarrow as pa
+from msgspec import structs
+
+from activebroker.core.combinations import Feature, check
+from activebroker.core.errors import EventRefused, InvalidArgument, InvalidFilter
+from activebroker.events import Batch, EventType
+from activebroker.events.paths import path_of
+from activebroker.filters import Envelope, Failure, FilterRunner, FilterSpec, RunResult
+from activebroker.filters.event_time.operator import key_function_of
+from activebroker.filters.key_selector import holds_json
+from activebroker.filters.keyed import watermark_of
+from activebroker.spark.dataframe.frame import SKIP, field_column, spark_type
+from activebroker.spark.dataframe.streams import KEY, Reporter, Task, alone
+from activebroker.spark.pipeline.assembly import Assembly
+from activebroker.spark.pipeline.chain import Chain, ChainRun, Link, payload_of, runner_of
+from activebroker.spark.pipeline.division import (
+    JUMPS,
+    NEW_QUERY,
+    Division,
+    Setting,
+    by_keys,
+    narrowed,
+)
+from activebroker.spark.pipeline.feeder import Feeder
+from activebroker.spark.pipeline.inputs import Pending, Rows, numbered, with_name
+from activebroker.spark.pipeline.rows import (
+    BUCKET,
+    ORDER,
+    SEQ,
+    SUPPLIER,
+    TIE,
+    TIME,
+    groups,
+    with_column,
+)
+from activebroker.spark.pipeline.serial import Serial
+from activebroker.spark.pipeline.stamps import NUMBER
+from activebroker.spark.pipeline.steps import Step, check_order
+from activebroker.spark_engine.jobs.columns import arrow_of
+from predicate_extract import Predicate
+
+if TYPE_CHECKING:
+    from pyspark.sql import Column, DataFrame
+    from pyspark.sql.types import StructType
+
+log = logging.getLogger(__name__)
+_NO_HASH = f"its key is a float or JSON. {NEW_QUERY}"
+
+
+def division_of(spec: FilterSpec, envelope: Envelope, setting: Setting, numbers: bool) -> Division:
+    """Raises InvalidFilter and InvalidArgument."""
+    made, operator = (
+        replace(by_keys(spec.name, spec, envelope, KEY, setting), numbers=numbers),
+        spec.operator,
+    )
+    if operator is not None and not operator.shared:
+        raise InvalidFilter(
+            f"{spec.name} evaluates each supplier alone, which apply cannot do. Make it shared, "
+            "and put the supplier's column in its key."
+        )
+    check_order(spec.name, made)
+    if made.aligned and setting.streams and not (operator or watermark_of(spec.cls)):
+        # It has not asked to wait for all suppliers, and a query has no idle timeout.
+        has_clock = spec.cls.moves_clock()  # type: ignore[attr-defined]
+        made = replace(made, aligned=False, tells=has_clock, stamps=has_clock)
+    jumps = made.watermark.max_jump is not None
+    if jumps and setting.streams and not made.aligned:
+        subject = f"The max_jump of {spec.name} works in a query only with shared = True"
+        check(subject, Feature.DATAFRAME, Feature.STREAMED_MAX_JUMP)
+    if made.aligned and made.scale is not None:
+        own = None if operator is None else (operator.key_fields(""), operator.layout())
+        layout = repr((made.inlets[0].time, made.scale.kind, jumps, own))
+        owners = () if operator is None else operator._state_owners()
+        made = replace(made, layout=f"{layout}\n{owners!r}" if owners else layout)
+    return made.undivided(JUMPS) if jumps and (setting.streams or made.stamps) else made
+
+
+def results(
+    rows: Rows,
+    task: Task,
+    spec: FilterSpec,
+    predicate: Predicate,
+    division: Division,
+    stream: Column | None,
+    order: list[Column],
+    result: StructType,
+) -> DataFrame:
+    """What the filter forwards. `stream` tells the suppliers apart."""
+    from pyspark.sql import functions as f
+
+    df, type, setting = rows.df, rows.type, division.setting
+    _check(spec.name, division, stream is not None, bool(order))
+    if stream is not None and division.aligned:
+        stream = with_name(stream)
+    supplier = f.lit("") if stream is None else f.coalesce(f.concat(f.lit("="), stream), f.lit(""))
+    keys = [field_column(type, e) for e in division.inlets[0].keys or () if _is_hashed(df, type, e)]
+    if not keys and not division.serial:
+        keeps_hash = division.has_first_hash and division.inlets[0].keys
+        own = division.undivided(_NO_HASH) if keeps_hash else narrowed(division, spec, type)
+        # Unwanted rows reach no bucket, so an aligner needs their progress.
+        division = (
+            replace(own, tells=division.tells, stamps=division.stamps) if own.aligned else own
+        )
+    link = Link(spec.name, task.envelope, KEY, division)
+    step = Step(link, "", spec.operator, type, spec.output_type(type), frozenset(task.names), False)
+    step = (replace(step, predicate=predicate) if division.aligned else step).by_time()
+    if step.link.division is not None and step.link.division.serial:
+        Serial().note(spec.name, step.link.division.serial)
+    header = {SUPPLIER: supplier}
+    if keys or (step.link is link and not division.is_divided):
+        by = keys if division.shared or stream is None else [stream, *keys]
+        header[BUCKET] = f.hash(*by) if by else f.lit(0)
+    if setting.streams and BUCKET in header:
+        header |= {f"{ORDER}{n}": each for n, each in enumerate(order)}
+    elif order:
+        df = numbered(df, order)
+    pending = Pending(replace(rows, df=df.withColumns(header)))
+    for each in step.halves or [step]:
+        pending = Pending(((pending,),), (each,))
+    made = _Assembly(task).run(pending, (), pa.schema(arrow_of(result)), result=result)
+    key = None if spec.operator is None else key_function_of(spec.operator, "")
+    if key is None or key.path(type).kind is not None or ("key", "string") not in made.dtypes:
+        return made
+    # A key function without an annotation gives JSON, whose strings would keep their quotes.
+    return made.withColumn("key", f.get_json_object("key", "$"))
+
+
+def _is_hashed(df: DataFrame, type: EventType, name: str) -> bool:
+    """Whether values that are equal in Python have one hash in Spark, as floats and the texts of 1
+    and 1.0 do not. It is right to divide by only some fields of a key."""
+    path = path_of(type, name)
+    return spark_type(df, path).typeName() not in ("float", "double") and not holds_json(path)
+
+
+def _check(name: str, division: Division, supplied: bool, ordered: bool) -> None:
+    if not (ordered or division.by_time or division.aligned):
+        log.warning(
+            "filter %s gets the rows of a key in no certain order; give apply order_by=", name
+        )
+    if division.setting.streams and division.watermark.suppliers and not supplied:
+        raise InvalidArgument(
+            f"{name} would wait for its suppliers for ever: give apply supplier=, the column that "
+            "has their names."
+        )
+    if (
+        division.setting.streams
+        and division.aligned
+        and division.watermark.idle_timeout is not None
+    ):
+        log.warning(
+            "the idle_timeout of %s has no effect in a streaming query: only rows advance its time",
+            name,
+        )
+
+
+class _Assembly(Assembly):
+    def __init__(self, task: Task) -> None:
+        super().__init__(task.tables, None, task.skip)
+        self._task = task
+
+    def _chain(self, *fields: Any) -> Chain:
+        return AppliedChain(*fields, task=self._task)
+
+
+@dataclass(frozen=True)
+class AppliedChain(Chain):
+    task: Task = field(kw_only=True)
+
+    def start(self) -> ChainRun:
+        return _AppliedRun(self)
+
+
+class _AppliedRun(ChainRun):
+    """With the headers, the errors and the column types that `apply` promises."""
+
+    def __init__(self, chain: AppliedChain) -> None:
+        super().__init__(chain)
+        self._task, self._reporter = (
+            chain.task,
+            Reporter(chain.task, payload_of(chain.reader).input),
+        )
+
+    def take(self, rows: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+        first, count = self._reporter.seq, len(rows)
+        if not self._chain.ours:
+            is_event = None if self._feeder is None else rows[TIE].is_valid()
+            rows = self._reporter.acceptable(rows, is_event)[1]
+        self._reporter.seq += count
+        if self._chain.links and (division := self._chain.links[0].division) is not None:
+            rows = with_column(rows, TIME, pa.repeat(time_ns(), len(rows)))
+            if division.numbers:
+                seqs = rows[NUMBER].fill_null(0).to_numpy().copy()
+                for name, own in groups(rows[SUPPLIER]) if self.counts else ():
+                    seqs[own] += self.counts[name]
+                rows = with_column(rows, SEQ, pa.array(seqs))
+            elif division.setting.streams or not division.aligned:  # errors name the row by it
+                rows = with_column(rows, SEQ, pa.array(np.arange(first, first + len(rows))))
+        return super().take(rows) if len(rows) else iter(())
+
+    def _runner(self, link: Link) -> FilterRunner:
+        envelope = link.envelope
+        if link.division is not None and not link.division.aligned:
+            envelope = structs.replace(envelope, alignment=None)
+        return runner_of(payload_of(link), structs.replace(envelope, on_error="skip"), "DataFrame")
+
+    def _feeder_of(self, division: Division) -> Feeder:
+        decode = str if self._chain.target else lambda name: name[1:]
+        return Feeder(division, self._readers, self.runners[0], decode)
+
+    def _pass_on(
+        self, first: int, batches: list[Batch], header: pa.RecordBatch | None = None
+    ) -> Iterable[pa.RecordBatch]:
+        if self._chain.target is not None:
+            return super()._pass_on(first, batches, header)
+        return self._reporter.shaped(RunResult.of(batches), self._chain.schema)
+
+    def _output(self, number: int, result: RunResult) -> list[Batch]:
+        return super()._output(number, RunResult(self._reporter.told(result).output))
+
+    def _fail(self, failure: Failure, stops: bool = False) -> None:
+        if not self._task.skip:
+            raise alone(EventRefused(f"{failure.error} {failure.content}. {SKIP}"))
+        self._task.lose(1, failure.error)
