@@ -18,6 +18,7 @@ from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
 from activebroker.io.snapshots.schemes import ends
+from activebroker.spark.connectors.demand import demand_of
 from activebroker.spark.connectors.sinks import Sinks
 from activebroker.spark.connectors.sources import Sources, table_rows
 from activebroker.spark.connectors.stored_log import StoredLog
@@ -235,6 +236,13 @@ class _Job:
                 readers[name] = self._reader(spark, name, lost)
                 inputs[name] = readers[name].rows
 
+        whole = {*map(self._parent, [*self._outputs(), *self._of("table")])}
+        for_outputs = inputs | {
+            name: partial(each.rows, demand=demand_of(name, self.types[name], self._steps, whole))
+            for name, each in readers.items()
+            if isinstance(each, Sources)
+        }
+
         def planned() -> Plan:
             own = (
                 spark.sparkContext.broadcast(pins) if pins and not is_remote(spark) else dict(pins)
@@ -244,7 +252,9 @@ class _Job:
 
         pins = {name: table_rows(table, lost) for name, table in self._recording.tables.items()}
         for each in self._of("table"):
-            pins[each.step.name] = self._table(each, planned().rows(self._parent(each)))
+            pins[each.step.name] = self._table(
+                each, planned().over(for_outputs).rows(self._parent(each))
+            )
         plan = planned()
 
         def failures(name: str) -> DataFrame:
@@ -255,7 +265,7 @@ class _Job:
         frames = Frames([*self.types], lambda name: plan.frame(self._above.get(name, name)))
         frames.errors, frames.written, frames._lost = _Lazy([*self.types], failures), {}, lost
         frames.serial = self.serial
-        frames.written = sinks.write(plan.rows, lost)
+        frames.written = sinks.write(plan.over(for_outputs).rows, lost)
         return frames
 
     def _reader(self, spark: SparkSession, name: str, lost: Any) -> Sources | StoredLog:

@@ -8,11 +8,11 @@ import random
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from activebroker.core.errors import ConnectorFailed, InvalidArgument
 from contract_for_tests import Order, order, records
 from snapshots_for_tests import Taken, on_a_fabric
 
 import activebroker as ab
+from activebroker.core.errors import ConnectorFailed, InvalidArgument
 from activebroker.io.schemes import SOURCES, url_of
 from activebroker.io.snapshots.schemes import ends
 

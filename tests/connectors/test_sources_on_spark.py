@@ -12,13 +12,14 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from activebroker.core.errors import InvalidFilter
 from contract_for_tests import Order, Totals, order, records, results_of
 from dataframes_for_tests import OF_OLD_PYSPARK, is_native, plan_of, shown, table_of
 from snapshots_for_tests import on_a_fabric
 
 import activebroker as ab
+from activebroker.core.errors import InvalidFilter
 from activebroker.spark import run
+from activebroker.windows import Aggregate, Count, Tumbling
 
 pytestmark = [pytest.mark.spark, pytest.mark.slow, OF_OLD_PYSPARK]
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -100,6 +101,39 @@ def test_each_partition_of_a_topic_is_a_supplier(systems, spark):
     found = sorted((each.note, each.number, each.cents) for each in frames["results"].collect())
     assert found == [("in/0", 0, 1), ("in/0", 17, 2), ("in/1", 0, 1), ("in/1", 17, 2)]
     assert rows_by_task(frames["orders"]) == [2, 2]
+
+
+@pytest.mark.parametrize(
+    ("step", "count"),
+    [
+        (lambda orders: orders, 3),
+        (lambda orders: orders.filter(lambda o: o.card == 1), 2),
+        (lambda orders: orders.filter(lambda o: hex(o.card) == "0x1"), 1),
+        (lambda orders: orders.filter(lambda o: o.card == 1).union(orders), 3),
+        (lambda orders: orders.filter(lambda o: o.cents > 0), 2),
+        (lambda orders: orders.derive(lambda o: o.card > 0, fields="all"), 2),
+        (lambda orders: (orders.filter(lambda o: hex(o.cents) > ""), orders)[1], 3),
+    ],
+    ids=["window", "exact", "opaque", "union", "read", "all fields", "unused step"],
+)
+def test_for_sinks_a_record_is_bad_only_in_a_needed_field(step, count, spark, tmp_path):
+    (path := tmp_path / "in.csv").write_text("number,card,cents\n1,1,5\n2,1,five\n3,2,5\n")
+
+    def shop(fabric):
+        orders = fabric.channel("orders", Order)
+        orders.add_source(path, name="in")
+        counts = step(orders).derive(Aggregate(Tumbling(10), time="number", n=Count()))
+        counts.add_sink(out, name="out")
+
+    out = tmp_path / "fabric.jsonl"
+    with ab.Fabric() as fabric:
+        fabric.apply(shop)
+        fabric.connector("in").wait(60)
+        fabric.channel("orders").close()
+    assert json.loads(out.read_text())["n"] == count
+    out = tmp_path / "spark.jsonl"
+    run(shop, sinks=True)
+    assert json.loads(out.read_text())["n"] == count
 
 
 # The field's type, the column in each file, and whether Spark's own scan reads them.

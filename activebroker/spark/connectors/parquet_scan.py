@@ -34,7 +34,10 @@ UNDIVIDED = 4 << 20  # bytes of a file that Spark gives to one task, whatever it
 # Hadoop takes these for patterns, schemes or hidden files.
 _ODD_PATH = re.compile(r"[][*?{}\\,:\x00-\x1f\ud800-\udfff]|/[._][^/]*$")
 _CODECS = {"UNCOMPRESSED", "SNAPPY", "GZIP", "ZSTD"}  # Spark lacks Brotli, and has another LZ4
-_NARROWER = {Int: (pa.int8(), pa.int16(), pa.int32()), Float: (pa.float32(),)}
+_NARROWER: dict[type[Kind], tuple[pa.DataType, ...]] = {
+    Int: (pa.int8(), pa.int16(), pa.int32()),
+    Float: (pa.float32(),),
+}
 # Spark may refuse or shift earlier times, and Python has no later ones.
 _DAYS = [(each - date(1970, 1, 1)).days for each in (date(1900, 1, 2), date(9999, 12, 30))]
 _PER_DAY = {"milliseconds": 86_400_000, "microseconds": 86_400_000_000}

@@ -29,16 +29,18 @@ from activebroker.io.snapshots.base import Snapshot, Split
 from activebroker.io.snapshots.files import LocalFiles
 from activebroker.io.snapshots.schemes import snapshot_of
 from activebroker.protocol.letters import Letter
+from activebroker.records.target import parsed_type
 from activebroker.spark.connectors import parquet_scan
 from activebroker.spark.connectors.base import TaskConnector
 from activebroker.spark.connectors.read_tasks import in_tasks, pickles, unpickled
 from activebroker.spark.dataframe.frame import schema_of
 from activebroker.spark.pipeline.chain import FAILURE
 from activebroker.spark.pipeline.plan import Rows, row_schema
-from activebroker.spark.pipeline.rows import Writer
+from activebroker.spark.pipeline.rows import Writer, names_of
 from activebroker.spark.pipeline.serial import Serial
 from activebroker.spark_engine.jvm.gateway import is_remote
-from predicate_extract import TRUE
+from predicate_extract import TRUE, Predicate
+from predicate_extract.algebra.projection import Projection
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -69,6 +71,7 @@ class Sources:
         self._width = int(session.conf.get("spark.sql.shuffle.partitions"))
         if not is_remote(session):
             self._width = max(self._width, session.sparkContext.defaultParallelism)
+        self._stored: dict[Demand, DataFrame] = {}
         self._parts: list[Part] = []
         for snapshot in map(snapshot_of, urls, urls.values()):
             with snapshot.reporting():
@@ -82,32 +85,34 @@ class Sources:
             if is_large and (why := snapshot.why_serial(split)):
                 serial.note(snapshot.name, why)
 
-    def rows(self, ordered: bool) -> Rows:
+    def rows(self, ordered: bool, demand: Demand | None = None) -> Rows:
+        """With a `demand`, unwanted rows may be missing, and unneeded columns may be null."""
         if (schema := self._scan_schema) is not None:
             suppliers = [snapshot.name for snapshot, _ in self._parts] if ordered else None
             if (df := parquet_scan.scan(self._session, schema, self._paths, suppliers)) is not None:
                 return Rows(self._channel, df, self._type)
-        df = self._read(self._reader.events, row_schema(self._type))
+        df = self._read(self._reader.events, row_schema(self._type), demand)
         return Rows(self._channel, df, self._type, ours=True)
 
     def failures(self) -> DataFrame:
         """The bad records."""
         return self._read(self._reader.bad_records, FAILURE)
 
-    def _read(self, take: Callable[[Blocks], Iterator[Any]], schema: pa.Schema) -> DataFrame:
-        if (stored := self._stored) is not None:
-            return stored.mapInArrow(lambda rows: take(unpickled(rows)), schema_of(schema))
-        read = self._reader.blocks
-        return in_tasks(self._session, self._tasks, lambda e: take(read(e)), schema)
-
-    @cached_property
-    def _stored(self) -> DataFrame | None:
-        """The blocks, if a second attempt or action might find other records at a server."""
+    def _read(
+        self,
+        take: Callable[[Blocks], Iterator[Any]],
+        schema: pa.Schema,
+        demand: Demand | None = None,
+    ) -> DataFrame:
+        demand = demand or Demand(self._type, TRUE)
+        read = partial(self._reader.blocks, demand.predicate, demand.fields)
         if all(snapshot.is_repeatable for snapshot, _ in self._parts):
-            return None
-        blocks = pickles(self._session, self._tasks, self._reader.blocks)
-        blocks = blocks.selectExpr("*", "monotonically_increasing_id() AS number").localCheckpoint()
-        return blocks.repartitionByRange(self._width, "number").sortWithinPartitions("number")
+            return in_tasks(self._session, self._tasks, lambda parts: take(read(parts)), schema)
+        if demand not in self._stored:  # a second attempt or action might find other records
+            df = pickles(self._session, self._tasks, read)
+            df = df.selectExpr("*", "monotonically_increasing_id() AS n").localCheckpoint()
+            self._stored[demand] = df.repartitionByRange(self._width, "n").sortWithinPartitions("n")
+        return self._stored[demand].mapInArrow(lambda e: take(unpickled(e)), schema_of(schema))
 
     @cached_property
     def _paths(self) -> list[Path]:
@@ -172,12 +177,14 @@ class _TaskReader(TaskConnector):
     def footers(self, paths: Sequence[Path]) -> Iterator[parquet_scan.Footer | None]:
         return map(partial(parquet_scan.footer_of, self.type), paths)
 
-    def blocks(self, parts: Sequence[Part]) -> Blocks:
-        type = self.type
-        writer = Writer(self.channel, type, row_schema(type), is_read=True)
+    def blocks(self, wanted: Predicate, fields: Projection, parts: Sequence[Part]) -> Blocks:
+        demand = Demand(type := self.type, wanted, fields)
+        whole, parsed = row_schema(type), row_schema(type, names_of(parsed_type(type, fields)))
+        writer = Writer(self.channel, type, parsed, is_read=True)
         for snapshot, own in groupby(parts, itemgetter(0)):
-            for batch, bad in snapshot.events([split for _, split in own], Demand(type, TRUE)):
-                yield None if batch is None else writer.rows(batch), _failures(self.channel, bad)
+            for batch, bad in snapshot.events([split for _, split in own], demand):
+                rows = None if batch is None else _padded(writer.rows(batch), whole)
+                yield rows, _failures(self.channel, bad)
 
     def events(self, blocks: Blocks) -> Iterator[pa.RecordBatch]:
         for rows, failures in blocks:
@@ -206,6 +213,12 @@ def table_rows(table: SourcedTable, lost: Any) -> Pin:
                 yield batch
 
     return table._kept(([each] for each in batches()), lambda bad: counter.note(len(bad), bad))
+
+
+def _padded(rows: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    present = set(rows.schema.names)
+    columns = [rows[e.name] if e.name in present else pa.nulls(len(rows), e.type) for e in schema]
+    return pa.RecordBatch.from_arrays(columns, schema=schema)
 
 
 def _failures(channel: str, letters: list[Letter]) -> list[Failure]:

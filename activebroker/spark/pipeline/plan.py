@@ -7,6 +7,7 @@ A step is native where `apply` needs no Python for it. Other steps are gathered,
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
@@ -47,6 +48,13 @@ class Plan:
         self._steps, self._lost, self._skip = steps, lost, skip
         self._assembly = partial(Assembly, tables, lost, skip)
         self._planned = cache(self._plan)
+
+    def over(self, inputs: Mapping[str, Callable[[bool], Rows]]) -> Plan:
+        """The same steps and tables, with other inputs."""
+        other = copy(self)
+        other._inputs = {name: cache(each) for name, each in inputs.items()}
+        other._planned = cache(other._plan)
+        return other
 
     def frame(self, channel: str) -> DataFrame:
         """The contents of a channel, as users of Spark expect them."""

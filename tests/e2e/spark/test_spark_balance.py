@@ -53,7 +53,9 @@ def rows_by_task(context, group):
         own = [tasks.apply(n).taskMetrics().get() for n in range(tasks.size())]
         found[stage, "input"] = [each.inputMetrics().recordsRead() for each in own]
         found[stage, "shuffle read"] = [each.shuffleReadMetrics().recordsRead() for each in own]
-        found[stage, "shuffle write"] = [each.shuffleWriteMetrics().recordsWritten() for each in own]
+        found[stage, "shuffle write"] = [
+            each.shuffleWriteMetrics().recordsWritten() for each in own
+        ]
         found[stage, "output"] = [each.outputMetrics().recordsWritten() for each in own]
     return {name: rows for name, rows in found.items() if any(rows)}
 
@@ -81,18 +83,19 @@ def test_flights_through_a_lookup_an_opaque_map_and_a_keyed_window(is_native, se
         totals.add_sink(f"{tmp_path}/totals.parquet/", name="out")
 
     executors.check(session)  # its job has no flights
-    session.sparkContext.setJobGroup(str(tmp_path), "flights")
+    session.sparkContext.setJobGroup(group := f"flights by {folders}", "flights")
     frames = run(pipeline, sinks=True)
 
     legs = flights.merge(pd.read_csv(names), on="carrier")
     start = legs.time_hour.dt.tz_convert(zone or "UTC").dt.floor("D")
     groups = legs.groupby([legs.name.str.swapcase().str[::-1], "dest", start])
     expected = sorted(groups.distance.agg(["size", "sum"]).reset_index().to_numpy().tolist())
-    written = pd.read_parquet(tmp_path / "totals.parquet")[["airline", "dest", "start", "n", "miles"]]
+    written = pd.read_parquet(tmp_path / "totals.parquet")[
+        ["airline", "dest", "start", "n", "miles"]
+    ]
     assert sorted(written.to_numpy().tolist()) == expected
     assert (frames.written, frames.lost, frames.serial) == ({"out": len(expected)}, {}, {})
-    metrics = rows_by_task(session.sparkContext, str(tmp_path))
-    print(metrics)
+    metrics = rows_by_task(session.sparkContext, group)
     for metric in ("shuffle write", "shuffle read"):
         assert any(name == metric and sum(e) >= len(expected) for (_, name), e in metrics.items())
     assert {name: rows for name, rows in metrics.items() if max(rows) > sum(rows) / 4} == {}
