@@ -265,7 +265,7 @@ class _Job:
         frames = Frames([*self.types], lambda name: plan.frame(self._above.get(name, name)))
         frames.errors, frames.written, frames._lost = _Lazy([*self.types], failures), {}, lost
         frames.serial = self.serial
-        frames.written = sinks.write(plan.over(for_outputs).rows, lost)
+        frames.written = sinks.write(plan.over(for_outputs), lost)
         return frames
 
     def _reader(self, spark: SparkSession, name: str, lost: Any) -> Sources | StoredLog:

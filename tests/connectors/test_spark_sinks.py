@@ -16,6 +16,7 @@ from deltalake import DeltaTable, write_deltalake
 import activebroker as ab
 from activebroker.core.errors import ConnectorFailed
 from activebroker.spark import run
+from activebroker.windows import Aggregate, Count, Tumbling
 
 os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
 pytestmark = [pytest.mark.spark, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -45,7 +46,9 @@ def write(df, url, type=Sale, step=lambda channel: channel, order_by=None, **opt
 
 def lines(folder):
     return [
-        json.loads(e) for path in sorted(folder.iterdir()) for e in path.read_text().splitlines()
+        json.loads(e)
+        for path in sorted(folder.glob("[!.]*"))
+        for e in path.read_text().splitlines()
     ]
 
 
@@ -174,6 +177,17 @@ def test_a_server_topic_with_partitions_needs_no_key(sales, systems):
     topic = (kafka := systems("kafka")).topic(3)
     assert write(sales, f"kafka://{kafka.plain}/{topic}").serial == {}
     assert by_id(json.loads(each.value()) for each in kafka.messages(topic, 3)) == SALES
+
+
+@pytest.mark.parametrize("path", ["out/", "out/one.jsonl"])
+def test_a_window_above_a_sink_stays_native(spark, sales, tmp_path, path):
+    counts = Aggregate(Tumbling(7), key="card", time="id", n=Count())
+    write(sales, f"{tmp_path}/{path}", step=lambda channel: channel.derive(counts))
+    spark.sparkContext._jsc.sc().listenerBus().waitUntilEmpty()
+    query = spark._jsparkSession.sharedState().statusStore().executionsList().last()
+    assert "HashAggregate" in query.physicalPlanDescription()
+    starts = [each["start"] for each in lines(tmp_path / "out")]
+    assert (sorted(starts) if path == "out/" else starts) == [n // 7 * 7 for n in range(90)]
 
 
 def test_a_log_is_read_again(sales, tmp_path):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
 
@@ -30,7 +30,7 @@ from activebroker.spark.connectors.output import (
     task_count,
 )
 from activebroker.spark.dataframe.frame import column
-from activebroker.spark.pipeline.plan import Rows
+from activebroker.spark.pipeline.plan import Plan, Rows
 from activebroker.spark.pipeline.rows import SUPPLIER, with_times
 
 FETCHED = 32 << 20  # bytes that the driver takes at a time
@@ -58,8 +58,8 @@ class MarkedOutput(Output):
             elif key or sink._keeps_order():
                 self.serial = "it keeps all rows in one order: name a field in `key`"
 
-    def write(self, rows_of: Callable[[bool], Rows]) -> list[Tally]:
-        df = hashed(rows_of(True)).drop(SUPPLIER)
+    def write(self, plan: Plan) -> list[Tally]:
+        df = hashed(plan.sortable(self.target.channel)).drop(SUPPLIER)
         if self.serial:
             df = df.repartition(1)
         elif self._key:
@@ -111,11 +111,11 @@ class RelayedOutput(Output):
             with closing(sink := target.sink()):
                 sink.open(target.context())
 
-    def write(self, rows_of: Callable[[bool], Rows]) -> list[Tally]:
+    def write(self, plan: Plan) -> list[Tally]:
         channel, target, tally = self._channel, self.target, Tally()
         sink = None if self._is_log else channel.add_sink(target.sink(), name=target.name)
         supplier, names = cache(channel.supplier), set()
-        for batch in self._batches(rows_of(True)):
+        for batch in self._batches(plan.sortable(target.channel)):
             names.add(name := batch.supplier if sink is None else "spark")
             tally.rows += supplier(name).publish_batch(batch, timeout=PATIENCE)
         for name in names:

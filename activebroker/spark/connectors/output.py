@@ -21,7 +21,7 @@ from activebroker.io.bulk.resumption import Tally
 from activebroker.io.schemes import sink_at
 from activebroker.spark.connectors.base import TaskConnector
 from activebroker.spark.dataframe.frame import column
-from activebroker.spark.pipeline.plan import Rows
+from activebroker.spark.pipeline.plan import Plan, Rows
 from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, names_of
 from activebroker.spark_engine.jobs import executors
 
@@ -61,8 +61,8 @@ class Output(ABC):
         self.target, self._cleanup = target, cleanup
 
     @abstractmethod
-    def write(self, rows_of: Callable[[bool], Rows]) -> list[Tally]:
-        """`rows_of` is told whether the rows need their order."""
+    def write(self, plan: Plan) -> list[Tally]:
+        """Run the jobs, and return what each writer has taken."""
 
     def publish(self) -> None:  # noqa: B027
         """All sinks are written."""

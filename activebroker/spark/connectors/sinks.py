@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +22,7 @@ from activebroker.spark.connectors.direct_output import MarkedOutput, RelayedOut
 from activebroker.spark.connectors.output import Output, Target
 from activebroker.spark.connectors.staged_output import StagedOutput, load_of
 from activebroker.spark.pipeline import losses
-from activebroker.spark.pipeline.plan import Rows
+from activebroker.spark.pipeline.plan import Plan
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +56,7 @@ class Sinks(ExitStack):
         self._outputs.append(output)
         return output.serial
 
-    def write(self, rows_of: Callable[[str, bool], Rows], lost: Any) -> dict[str, int]:
+    def write(self, plan: Plan, lost: Any) -> dict[str, int]:
         """Return how many rows each has taken. An error gets a note with the state of each."""
         states = {each.target.name: "is unchanged" for each in self._outputs}
         written = dict.fromkeys(states, 0)
@@ -68,7 +67,7 @@ class Sinks(ExitStack):
                 log.info("writing %s", name := target.name)
                 states[name] = states[name] if output.is_staged else "may be incomplete"
                 with losses.once(lost):
-                    tallies = output.write(partial(rows_of, target.channel))
+                    tallies = output.write(plan)
                 states[name] = states[name] if output.is_staged else "is complete"
                 for each in tallies:
                     written[name] += each.rows - each.refused

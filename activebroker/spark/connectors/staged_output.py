@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from typing import Any
@@ -21,9 +21,9 @@ from activebroker.io.files.parquet_encoder import declared_columns
 from activebroker.io.files.sidecar import sync
 from activebroker.io.files.sink import FileSink
 from activebroker.spark.connectors.output import KEY, Output, Target, in_tasks, order_of, task_count
-from activebroker.spark.dataframe.frame import column, contents
+from activebroker.spark.dataframe.frame import column, contents, literal, quoted
 from activebroker.spark.pipeline import losses
-from activebroker.spark.pipeline.plan import Rows
+from activebroker.spark.pipeline.plan import Plan
 from activebroker.spark.pipeline.rows import names_of
 from activebroker.spark_engine.jvm.gateway import is_remote
 
@@ -70,18 +70,19 @@ class StagedOutput(Output):
         self._load, self._parts = load, list[Part]()
         self._ordered = bool(load.fields) or (ordered and isinstance(load, FolderLoad))
 
-    def write(self, rows_of: Callable[[bool], Rows]) -> list[Tally]:
-        df = (rows := rows_of(self._ordered)).df
+    def write(self, plan: Plan) -> list[Tally]:
+        channel = self.target.channel
+        rows = plan.sortable(channel) if self._ordered else plan.rows(channel, ordered=False)
+        df, names = rows.df, names_of(rows.type)
         if self._ordered:
             # By range, so that a folder has few files, and yet a large one has many writers.
             fields = [*filter(self._has, self._load.fields)]
             df = self._kept(self._with_key(df, fields) if fields else df)
             by = [column(KEY)] * bool(fields) + order_of(df)
             df = df.repartitionByRange(task_count(df), *by).sortWithinPartitions(*by)
-        names = names_of(rows.type)
-        df = df.select(*(map(column, names) if rows.ours else contents(df, names)))
         if rows.ours and (tally := self._natively(df)) is not None:
             return [tally]
+        df = df.select(*(map(column, names) if rows.ours else contents(df, names)))
         if self._load.infers_columns and not self._ordered:
             df = self._kept(df)
         schema, lost = None, self.target.lost
@@ -121,13 +122,13 @@ class StagedOutput(Output):
             return None
         columns = []
         for field in schema:
-            value = column(field.name)
+            value = name = quoted(field.name)
             if not field.nullable:  # the constant is never reached, and makes the column required
-                missing = f.raise_error(f"{field.name!r} is null")
-                value = f.coalesce(value, missing, f.expr(_NATIVE[field.type]))
-            columns.append(value.alias(field.name))
+                missing = f"raise_error({literal(f'{name} is null')})"
+                value = f"coalesce({name}, {missing}, {_NATIVE[field.type]})"
+            columns.append(f"{value} AS {name}")
         seen, folder = Observation(), load.tree.path / load.staging / "spark"
-        df = df.select(*columns).observe(seen, f.count(f.lit(1)).alias("rows"))
+        df = df.selectExpr(*columns).observe(seen, f.expr("count(1) AS rows"))
         with ExitStack() as settings:
             for name, setting in _SETTINGS.items():
                 settings.callback(session.conf.set, name, session.conf.get(name))
