@@ -71,6 +71,20 @@ def test_a_full_disk_leaves_a_file_as_it_was(tmp_path, monkeypatch, name, call, 
     assert attempt(path, [2], context=other, mode="append").rows == 1
 
 
+@pytest.mark.parametrize("rows", [[], [[1, 2], [3]]])
+@pytest.mark.parametrize("name", ["a.jsonl", "a.json", "a.csv.gz", "a.tsv.zst", "a.parquet"])
+def test_staged_files_equal_those_of_the_sink(tmp_path, monkeypatch, name, rows):
+    monkeypatch.setattr(resumption, "COMMIT_ROWS", 1)
+    folders = tmp_path / "sink" / name, tmp_path / "load" / name
+    attempt(f"{folders[0]}/", *rows, roll_bytes=1)
+    sink = FileSink(Url.parse(f"{folders[1]}/", roll_bytes=1))
+    with closing(FolderLoad.of(sink, CONTEXT)) as load:
+        load.open()
+        load.publish(list(load.stage(map(batch, rows), None, list)))
+    expected, found = ({e.name: e.read_bytes() for e in each.glob("part*")} for each in folders)
+    assert found == expected != {}
+
+
 def test_a_folder_that_cannot_be_published_is_restored(tmp_path):
     (tmp_path / "part-00000001.jsonl").write_text("old")
     sink = FileSink(Url.parse(tmp_path, mode="overwrite", roll_bytes=1))

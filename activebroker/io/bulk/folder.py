@@ -12,11 +12,11 @@ import pyarrow as pa
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.events import Batch
+from activebroker.io.bulk.buffers import Buffer
 from activebroker.io.bulk.load import Load, Part, Refuse
 from activebroker.io.bulk.trees import BucketTree, LocalTree
 from activebroker.io.connector import Context
 from activebroker.io.files.parquet_encoder import declared_columns
-from activebroker.io.files.segment_encoder import SegmentEncoder
 from activebroker.io.files.sidecar import Layout
 from activebroker.io.files.sink import ROLL_BYTES, FileSink, rolling
 from activebroker.io.files.staged import Staged
@@ -48,7 +48,7 @@ class FolderLoad(Load):
         return cls(sink, BucketTree(sink._bucket, sink._prefix), context)
 
     def open(self) -> None:
-        self._encoder(None, [])  # checks partition_by
+        self._buffer(None)  # checks partition_by
         with self._sink._opening():
             super().open()
             names = self.tree.names()
@@ -68,17 +68,13 @@ class FolderLoad(Load):
     def stage(
         self, batches: Iterable[Batch], schema: pa.Schema | None, refuse: Refuse
     ) -> Iterator[Part]:
-        segments, size = list[bytes](), 0
-        encoder = self._encoder(schema, segments)
+        buffer = self._buffer(schema)
         for batch in batches:
-            data, refused = encoder.encode(batch)
-            refuse(refused)
-            segments.append(data)
-            if (size := size + len(data)) >= (self.options.roll_bytes or ROLL_BYTES):
-                yield from self._files(encoder)
-                segments[:], size = [], 0
-        if size:
-            yield from self._files(encoder)
+            refuse(buffer.add(batch))
+            if buffer.size >= (self.options.roll_bytes or ROLL_BYTES):
+                yield from self._files(buffer)
+        if buffer.size:
+            yield from self._files(buffer)
 
     def publish(self, parts: Sequence[Part]) -> None:
         tree, suffix, id = self.tree, self.options.suffix, self.context.id
@@ -91,7 +87,7 @@ class FolderLoad(Load):
             if self.options.mode == "overwrite":
                 replaced, earlier = [each.name for each in earlier.values()], {}
             if not (parts or earlier):  # readers need a file with the columns
-                parts = list(self._files(self._encoder(None, [])))
+                parts = list(self._files(self._buffer(None)))
             first = max(earlier, default=0) + 1
             names = [f"part-{first + n:08}{suffix}" for n in range(len(parts))]
         marker, aside = f"{INCOMPLETE}-{id}", f"_replaced-{id}"
@@ -118,16 +114,16 @@ class FolderLoad(Load):
         if self._numbered is not None:
             self._numbered.close()
 
-    def _encoder(self, schema: pa.Schema | None, segments: list[bytes]) -> SegmentEncoder:
+    def _buffer(self, schema: pa.Schema | None) -> Buffer:
         layout, type = Layout(), self.context.type
         if schema is not None and self.options.format == "parquet":
             layout.schema = schema.serialize().to_pybytes()
         elif schema is not None:
             layout.columns = schema.names
-        return SegmentEncoder(layout, self.options, type, self.tree.name, lambda: segments)
+        return Buffer(layout, self.options, type, self.tree.name)
 
-    def _files(self, encoder: SegmentEncoder) -> Iterator[Part]:
-        header = pa.schema((name, pa.string()) for name in encoder.layout.columns or ())
-        schema = encoder.layout.schema or header.serialize().to_pybytes()
-        for folder, file in encoder.files():
+    def _files(self, buffer: Buffer) -> Iterator[Part]:
+        header = pa.schema((name, pa.string()) for name in buffer.layout.columns or ())
+        schema = buffer.layout.schema or header.serialize().to_pybytes()
+        for folder, file in buffer.drain():
             yield Part(self._put(file), folder, schema if self.infers_columns else b"")
