@@ -32,7 +32,7 @@ class Trial:
 
     def __init__(self, pipeline: Pipeline, places: dict, is_batch: bool = False) -> None:
         self.pipeline, self.program, self.is_batch = pipeline, Program(pipeline, places), is_batch
-        self.expected = _bag(answer(pipeline, is_batch=is_batch))
+        self.expected = bag(answer(pipeline, is_batch=is_batch))
         self.due: Counter = Counter()
         self.moved = pipeline.last
         self.failure, self.contents, self.gaps, self.sent = "", [], [], 0
@@ -54,7 +54,7 @@ class Trial:
         contents = self.contents[:]
         if self.pipeline.last.options.get("emit_every"):
             contents = [own for own in contents if value_of(own, "final")]
-        return _bag(map(self.program.row, contents))
+        return bag(map(self.program.row, contents))
 
     def compare(self, when: str, expected: Counter) -> None:
         found = self.found()
@@ -70,15 +70,23 @@ class Trial:
     # The phases in a fabric
 
     def start(self, fabric: ab.Fabric, folder: Path) -> None:
-        pipeline, function, name = self.pipeline, self.program.load(folder), self.program.channel
-        if pipeline.applied:
+        function = self.program.load(folder)
+        if self.pipeline.applied:
             fabric.apply(function)
-        last = fabric.channel(name(pipeline.last)) if pipeline.applied else function(fabric)
+        self.subscribe(fabric, None if self.pipeline.applied else function(fabric))
+        self.open_inputs(fabric)
+
+    def subscribe(self, fabric: ab.Fabric, last: ab.Channel | None = None) -> None:
+        pipeline, name = self.pipeline, self.program.channel
+        last = last or fabric.channel(name(pipeline.last))
         self.channels = {own: fabric.channel(name(own)) for own in pipeline.steps if pipeline.named}
         self.channels[pipeline.last] = last
         self.subscription = last.subscribe(
             lambda event: self.contents.append(event.content), on_gap=self.gaps.append
         )
+
+    def open_inputs(self, fabric: ab.Fabric) -> None:
+        pipeline, name = self.pipeline, self.program.channel
         self.inputs = {
             own.name: fabric.channel(name(own), self.program.names.get(own.type, ab.Json))
             for own in pipeline.inputs
@@ -99,7 +107,7 @@ class Trial:
         self.sent += 1
 
     def check_open(self, deadline: float) -> None:
-        self.due, seen = _bag(answer(self.pipeline, paused=True)), -1
+        self.due, seen = bag(answer(self.pipeline, paused=True)), -1
         assert self.due <= self.expected, "the oracle contradicts itself"
         while time.monotonic() < deadline:
             if seen < (seen := len(self.contents)):
@@ -141,7 +149,7 @@ class Trial:
         self.publish(0.5)
 
 
-def _bag(rows) -> Counter:
+def bag(rows) -> Counter:
     return Counter(map(_comparable, rows))
 
 
@@ -153,11 +161,11 @@ def _comparable(value):
     return value
 
 
-def _has_key(step: Step) -> bool:
+def has_key(step: Step) -> bool:
     return bool(step.options["key"][0] if step.kind == "join" else step.options.get("keys"))
 
 
-def _can_be_partial(step: Step) -> bool:
+def can_be_partial(step: Step) -> bool:
     options = step.options
     return (
         step.kind in WINDOWS
@@ -173,7 +181,7 @@ def drawn(seed: int, without, suits=lambda pipeline: True) -> Pipeline:
     return next(filter(suits, (Generator(seed, without, own).pipeline() for own in count())))
 
 
-def _each(trials: list[Trial], action, *arguments) -> None:
+def for_each(trials: list[Trial], action, *arguments) -> None:
     for trial in trials:
         trial.attempt(action, *arguments)
 
@@ -184,18 +192,18 @@ def _at_once(trials: list[Trial], action, *arguments) -> None:
             threads.submit(trial.attempt, action, *arguments)
 
 
-def _conclude(trials: list[Trial], patience: float) -> list[Trial]:
-    _each(trials, Trial.publish, 1)
-    _each(trials, Trial.check_open, time.monotonic() + patience)
+def conclude(trials: list[Trial], patience: float) -> list[Trial]:
+    for_each(trials, Trial.publish, 1)
+    for_each(trials, Trial.check_open, time.monotonic() + patience)
     _at_once(trials, Trial.finish)
-    _each(trials, Trial.check_end, time.monotonic() + patience)
+    for_each(trials, Trial.check_end, time.monotonic() + patience)
     return trials
 
 
 def _in_one_process(trials: list[Trial], folder: Path, patience: float, brokers=NAMES[:1]):
     with ab.Fabric(brokers) as fabric:
-        _each(trials, Trial.start, fabric, folder)
-        return _conclude(trials, patience)
+        for_each(trials, Trial.start, fabric, folder)
+        return conclude(trials, patience)
 
 
 # The modes. The pipelines of all seeds share one fabric.
@@ -208,16 +216,16 @@ def embedded(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
 def groups(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
     trials, place = [], {"at": list(NAMES[:2]), "groups": 3}
     for seed in seeds:
-        pipeline = drawn(seed, without, lambda own: any(map(_has_key, own.steps)))
-        trials.append(Trial(pipeline, dict.fromkeys(filter(_has_key, pipeline.steps), place)))
+        pipeline = drawn(seed, without, lambda own: any(map(has_key, own.steps)))
+        trials.append(Trial(pipeline, dict.fromkeys(filter(has_key, pipeline.steps), place)))
     return _in_one_process(trials, folder, patience, NAMES[:2])
 
 
 def partial(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
     trials = []
     for seed in seeds:
-        pipeline = drawn(seed, without, lambda own: any(map(_can_be_partial, own.steps)))
-        for step in filter(_can_be_partial, pipeline.steps):
+        pipeline = drawn(seed, without, lambda own: any(map(can_be_partial, own.steps)))
+        for step in filter(can_be_partial, pipeline.steps):
             step.options["partial"] = True
         trials.append(Trial(pipeline, {}))
     return _in_one_process(trials, folder, patience)
@@ -232,7 +240,7 @@ def brokers(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
         places = {step: {"at": draw.choice(NAMES)} for step in pipeline.steps}
         moved = draw.choice([own for own in places if "time" in own.options] or pipeline.steps)
         for step in (own for own in pipeline.steps if own is not moved):
-            if _has_key(step) and draw.random() < 0.25:
+            if has_key(step) and draw.random() < 0.25:
                 places[step] = {"at": draw.sample(NAMES, 2), "groups": 2}
         trials.append(Trial(pipeline, places | {moved: {"at": draw.choice(others)}}))
         trials[-1].moved = moved
@@ -240,9 +248,9 @@ def brokers(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
         cluster.found()
         with ab.connect(cluster.address, cluster.key) as fabric:
             until(lambda: len(fabric.status()["registrars"]) == 3, "the directory has three copies")
-            _each(trials, Trial.start, fabric, folder)
-            _each(trials, Trial.publish, 0.2)
-            _each(trials, Trial.move, victim)
-            _each(trials, Trial.publish, 0.75)
+            for_each(trials, Trial.start, fabric, folder)
+            for_each(trials, Trial.publish, 0.2)
+            for_each(trials, Trial.move, victim)
+            for_each(trials, Trial.publish, 0.75)
             cluster.kill(victim)
-            return _conclude(trials, patience + PATIENCE)
+            return conclude(trials, patience + PATIENCE)

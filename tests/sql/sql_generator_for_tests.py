@@ -49,7 +49,9 @@ class Generator:
     def pipeline(self) -> Pipeline:
         size, last = self.random.randint(2, 5), self.input()
         kinds = [kind for kind in WEIGHTS if kind not in self.without]
-        while _size(last) < size:
+        for _ in range(1000):  # perhaps no step can follow
+            if _size(last) == size:
+                break
             (kind,) = self.random.choices(kinds, [WEIGHTS[kind] for kind in kinds])
             step = (partial(self.window, kind) if kind in WINDOWS else getattr(self, kind))(last)
             if step and _size(step) <= size:

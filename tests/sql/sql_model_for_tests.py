@@ -64,6 +64,9 @@ class Pipeline:
     applied: bool = False  # by `fabric.apply`, not by direct calls
     named: bool = True
 
+    def channel(self, step: Step) -> str:
+        return f"p{self.seed}_{step.name}"
+
     @property
     def inputs(self) -> list[Step]:
         return [step for step in self.last.lineage() if not step.parents]

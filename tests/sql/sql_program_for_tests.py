@@ -27,6 +27,7 @@ class Program:
         self.pipeline, self.places, self.random = pipeline, places, random.Random(pipeline.seed)
         self.classes: dict[str, str] = {}
         self.names: dict = {}
+        self.channel = pipeline.channel
         lines = [line for step in pipeline.last.lineage() for line in self.statements(step)]
         body = "\n    ".join(
             [f"def p{pipeline.seed}(fabric):", *lines, f"return {pipeline.last.name}"]
@@ -40,9 +41,6 @@ class Program:
         self.names["__name__"] = "__main__"
         exec(compile(self.text, path, "exec", dont_inherit=True), self.names)
         return self.names[path.stem]
-
-    def channel(self, step: Step) -> str:
-        return f"p{self.pipeline.seed}_{step.name}"
 
     # Contents
 
@@ -222,7 +220,7 @@ def _call(function: str, *arguments: str, **named: str) -> str:
 
 
 def _literals(options: dict) -> dict[str, str]:
-    return {name: repr(value) for name, value in options.items() if value}
+    return {name: repr(value) for name, value in options.items() if value or name == "since"}
 
 
 def _measure(measure: Measure) -> str:

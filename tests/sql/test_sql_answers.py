@@ -1,11 +1,12 @@
 """Generated pipelines give DuckDB's answers. `compare.py` runs any number of seeds."""
 
 import ast
+import re
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-import sql_spark_for_tests
 from sql_driver_for_tests import Trial, brokers, drawn, embedded, groups, partial
 from sql_generator_for_tests import WEIGHTS
 
@@ -33,6 +34,10 @@ def test_the_sample_has_every_kind_of_step():
     assert {step.kind for seed in SAMPLE for step in drawn(seed, ()).steps} == set(WEIGHTS)
 
 
+def test_a_pipeline_ends_where_no_step_can_follow():
+    assert drawn(77, ("arrival", "unnamed")).steps
+
+
 def test_a_lost_and_a_repeated_result_are_differences(tmp_path):
     (trial,) = embedded([2], tmp_path)
     check([trial])
@@ -55,6 +60,13 @@ def test_distributed_pipelines(mode, tmp_path):
 
 
 @pytest.mark.spark
-@pytest.mark.slow
-def test_pipelines_on_spark(spark, tmp_path):
-    check(sql_spark_for_tests.spark([2, 3], tmp_path))
+@pytest.mark.slow(ci=True)
+@pytest.mark.timeout(420)
+def test_pipelines_on_spark():
+    """In a process of its own, since the shared session repeats no task."""
+    options = "--local --mode spark stream backfill --seeds 6 1 3 --first 7"
+    command = [sys.executable, Path(__file__).with_name("compare.py"), *options.split()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=400)
+    assert done.returncode == 0, done.stdout + done.stderr[-4000:]
+    assert "with results: 0" not in done.stdout
+    assert int(re.search(r"failed tasks: (\d+)", done.stdout)[1]) > 1  # one is the backfill's
