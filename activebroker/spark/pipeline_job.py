@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from activebroker.core.combinations import Feature, check
-from activebroker.core.errors import EventRefused, InvalidArgument, suggestion
+from activebroker.core.errors import InvalidArgument, suggestion
 from activebroker.events import type_of
 from activebroker.fabric import Fabric
 from activebroker.fabric.pipelines import application
 from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.recording import Recorded, Recording
-from activebroker.filters import unpack
-from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
 from activebroker.io.snapshots.schemes import ends
@@ -23,12 +22,13 @@ from activebroker.spark.connectors.sinks import Sinks
 from activebroker.spark.connectors.sources import Sources, table_rows
 from activebroker.spark.connectors.stored_log import StoredLog
 from activebroker.spark.dataframe.broadcast import Shipped, shipped
-from activebroker.spark.dataframe.frame import quoted
-from activebroker.spark.pipeline import losses
+from activebroker.spark.pipeline import losses, tables
+from activebroker.spark.pipeline.chain import Link
 from activebroker.spark.pipeline.division import Setting
 from activebroker.spark.pipeline.graph import Graph
+from activebroker.spark.pipeline.lookup_keys import keys_in
 from activebroker.spark.pipeline.plan import Plan, Rows
-from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, names_of
+from activebroker.spark.pipeline.rows import names_of
 from activebroker.spark.pipeline.serial import Serial
 from activebroker.spark.pipeline.steps import check_type, refuse
 from activebroker.spark_engine.jvm.gateway import is_remote
@@ -247,14 +247,11 @@ class _Job:
             own = (
                 spark.sparkContext.broadcast(pins) if pins and not is_remote(spark) else dict(pins)
             )
-            tables = Shipped(own, found.broadcasts if found else ())
-            return Plan(inputs, self._steps, tables, lost)
+            return Plan(inputs, self._steps, Shipped(own, found.broadcasts if found else ()), lost)
 
         pins = {name: table_rows(table, lost) for name, table in self._recording.tables.items()}
         for each in self._of("table"):
-            pins[each.step.name] = self._table(
-                each, planned().over(for_outputs).rows(self._parent(each))
-            )
+            pins |= self._table(each, planned().over(for_outputs).rows(self._parent(each)))
         plan = planned()
 
         def failures(name: str) -> DataFrame:
@@ -276,24 +273,30 @@ class _Job:
         assert spec is not None
         return StoredLog(spark, name, self.types[name], spec)
 
-    def _table(self, recorded: Recorded, rows: Rows) -> Pin:
-        """A table is broadcast, so its rows pass the driver."""
-
-        def fail(failure: Any) -> None:
-            raise EventRefused(f"Table {name!r} is not loaded. {failure.error} {failure.content}")
-
+    def _table(self, recorded: Recorded, rows: Rows) -> dict[str, Pin]:
+        """What to broadcast of a channel's table: nothing, if its readers join it."""
         name, envelope = recorded.step.name, recorded.step.envelope
-        assert envelope is not None
-        keeper = KeeperRunner.of(unpack(envelope, self._key), envelope, name)
-        reader = Reader(name, rows.type, names_of(rows.type), True, fail)
-        for part in _collected(rows.df.orderBy(*map(quoted, (TIME, SEQ, TIE)))):
-            for failure in keeper.run(list(reader.batches(part))).failures:
-                fail(failure)
-        return Pin(keeper.generation, keeper.generation.version)
-
-
-def _collected(df: DataFrame) -> Any:
-    return df.toArrow().to_batches() if hasattr(df, "toArrow") else df._collect_as_arrow()
+        assert envelope is not None and envelope.table is not None
+        keeper = Link(name, envelope, self._key)
+        keys = {
+            own: step.link.is_blind and keys_in(getattr(step.filter, "function", step.filter), name)
+            for own, step in self._steps.items()
+            if any(each.name == name for each in step.link.envelope.tables)
+        }
+        if envelope.table.time or not all(keys.values()):
+            return {name: tables.pin_of(keeper, tables.collected(rows.df))}
+        df = rows.df.persist()  # the steps above run once
+        try:
+            if tables.size_of(df, names_of(rows.type)) <= envelope.table.max_bytes:
+                return {name: tables.pin_of(keeper, tables.collected(df))}
+            (sample,) = filter(len, tables.collected(df.limit(1)))
+        finally:
+            df.unpersist()
+        last = tables.last_rows(df, keeper, sample)
+        for own, sources in keys.items():
+            lookups = *self._steps[own].lookups, tables.Lookup(keeper, sources or (), sample, last)
+            self._steps[own] = replace(self._steps[own], lookups=lookups)
+        return {}
 
 
 def _same(rows: Rows, ordered: bool) -> Rows:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator
-from functools import lru_cache, partial
+from functools import lru_cache, partial, wraps
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from activebroker.filters import Envelope
@@ -63,6 +63,7 @@ def kept_in_worker(most: int) -> Callable[[Callable[..., T]], Callable[..., T]]:
         def loaded(*key: Hashable) -> tuple[T, dict[int, Any]]:
             return load(*key), {id: each for id, each in _accumulators().items() if id >= 0}
 
+        @wraps(load)
         def kept(*key: Hashable) -> T:
             value, own = loaded(*key)
             present = _accumulators()

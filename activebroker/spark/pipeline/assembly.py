@@ -49,6 +49,7 @@ from activebroker.spark.pipeline.rows import (
 from activebroker.spark.pipeline.shuffle import buckets_of, shuffled, time_in_sql, told
 from activebroker.spark.pipeline.stamps import FITS, stamp_fields
 from activebroker.spark.pipeline.steps import Step
+from activebroker.spark.pipeline.tables import JoinedChain, with_rows
 from activebroker.spark_engine.jobs import executors
 
 if TYPE_CHECKING:
@@ -99,6 +100,10 @@ class Assembly:
         if isinstance(before, Rows):
             source, ours = before.channel, before.ours
             df = _for_python(self.whole(before, names), names, first)
+        elif steps[0].lookups:
+            source, ours = before[0][0].channel, True
+            df = self.rows(before[0], names).df
+            df = with_rows(df, _reader_of(steps[0].input), names, steps[0].lookups)
         else:
             by_parent = tuple(each.needs(()) for each in steps[0].inlets) or by_parent
             source, (df, ours) = before[0][0].channel, self._fed(before, steps[0], by_parent)
@@ -111,9 +116,11 @@ class Assembly:
         self._counted.update(paths)
         about = source, by_parent, ours, links, reader, schema, target
         chain = self._chain(*about, self._lost, self._skip, counted, self._is_read or bool(target))
+        if steps and steps[0].lookups:
+            chain = JoinedChain.of(chain, steps[0].lookups)
         packs = target is not None and df.isStreaming and not stamp_fields(target.division)
         result = result or schema_of(PACKED if packs else schema, nullable=True)
-        if isinstance(before, Rows) or not df.isStreaming:
+        if not (df.isStreaming and links and links[0].division):
             return df.mapInArrow(with_tables(self._tables, chain.whole), result)
         made = with_state(df, BUCKET, with_tables(self._tables, chain.step), self._has_state)
         self._has_state = True
@@ -188,8 +195,8 @@ def _for_python(rows: Rows, names: Names, first: Step | None) -> DataFrame:
     df, (wanted, _) = rows.df, conditions(rows, names, first)
     if first is not None and wanted is not None and not _needs_all(first.link.division):
         df = df.filter(wanted)
-    header = (column(each) for each in (TIME, SEQ) if each in df.columns)
-    return df.select(rows.supplier, *header, *contents(df, names))
+    header = (column(each) for each in (SUPPLIER, TIME, SEQ) if each in df.columns)
+    return df.select(*header, *contents(df, names))
 
 
 def _has_columns(rows: Rows, step: Step, division: Division) -> bool:

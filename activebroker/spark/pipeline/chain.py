@@ -6,6 +6,8 @@ import logging
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import takewhile
+from operator import attrgetter
 from typing import Any
 from uuid import UUID, uuid4
 
@@ -30,6 +32,7 @@ from activebroker.spark.dataframe.streams import alone
 from activebroker.spark.pipeline.buckets import Divider, by_bucket, read_ipc, unpacked, written_ipc
 from activebroker.spark.pipeline.division import Division
 from activebroker.spark.pipeline.feeder import Feeder, RankedRunner
+from activebroker.spark.pipeline.fusion import Fused, fusible
 from activebroker.spark.pipeline.keyless import opened_at_start
 from activebroker.spark.pipeline.rows import AT, BUCKET, SUPPLIER, TIE, Reader, Writer, in_order
 from activebroker.spark.pipeline.stamps import ABOVE, NUMBER, RANK, stamp_fields, stamped, used
@@ -143,7 +146,7 @@ class ChainRun:
         self._chain, self._shows_failures = chain, chain.schema == FAILURE
         self._lost, self._first = Counter[str](), dict[str, str]()
         self._failures: list[dict[str, Any]] = []
-        self.counts = Counter[str]()  # of each supplier's rows in earlier micro-batches
+        self.counts = Counter[str]()  # stored: of each supplier's rows, and see `Feeder`
         self.runners = [self._runner(each) for each in chain.links]
         inputs = list(inputs_of(payload_of(chain.reader)).values())
         self._readers = [
@@ -169,7 +172,7 @@ class ChainRun:
             yield from self.take(rows)
         for number, runner in enumerate(self.runners):
             result = self._feeder.end() if self._feeder and not number else runner.end_all()
-            yield from self._pass_on(number + 1, self._output(number, result))
+            yield from self._pass_on(number + 1, self._output(result))
 
     def take(self, rows: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         reader, links = self._readers[0], self._chain.links
@@ -177,9 +180,9 @@ class ChainRun:
             for result in self._feeder.take(rows):
                 if result.standing is not None:
                     self._watermarks = result.standing.output
-                batches = opened_at_start(payload_of(links[0]), self._output(0, result))
+                batches = opened_at_start(payload_of(links[0]), self._output(result))
                 yield from self._pass_on(1, batches)
-        elif all(each.is_blind for each in links) and len(rows[SUPPLIER].unique()) > 1:
+        elif all(each.is_blind for each in links) and _has_several_suppliers(rows):
             # A batch has one supplier. These run as one, and get their headers back afterwards.
             header, batches = reader.without_header(rows)
             yield from self._pass_on(0, batches, header)
@@ -213,23 +216,28 @@ class ChainRun:
         return make(link, self._chain.skip)
 
     def _feeder_of(self, division: Division) -> Feeder:
-        return Feeder(division, self._readers, self.runners[0])
+        return Feeder(division, self._readers, self.runners[0], self.counts)
 
     def _pass_on(
         self, first: int, batches: list[Batch], header: pa.RecordBatch | None = None
     ) -> Iterable[pa.RecordBatch]:
-        for number in range(first, len(self.runners)):
-            if prefix := self._chain.links[number].prefix:
+        number, links = first, self._chain.links
+        while batches and number < len(links):
+            blind = len([*takewhile(attrgetter("is_blind"), links[number:])])
+            count = max(1, fusible(self.runners[number : number + blind]))
+            if prefix := links[number].prefix:
                 batches = [each.of_supplier(prefix + each.supplier) for each in batches]
-            elif batches:
-                batches = self._output(number, self.runners[number].run(batches))
+            else:
+                own = self.runners[number : number + count]
+                batches = self._output((Fused(own) if own[1:] else own[0]).run(batches))
+            number += count
         if self._failures:
             yield pa.RecordBatch.from_pylist(self._failures, FAILURE)
             self._failures = []
         if not self._shows_failures:
             yield from (self._writer.rows(each, header) for each in batches)
 
-    def _output(self, number: int, result: RunResult) -> list[Batch]:
+    def _output(self, result: RunResult) -> list[Batch]:
         for failure in result.failures:
             self._fail(failure, stops=result.stopped and failure is result.failures[-1])
         for at, failure in enumerate(result.late_samples):  # the first stands for those left out
@@ -250,6 +258,10 @@ class ChainRun:
         elif failure.channel not in self._chain.counted:
             self._lost[failure.channel] += count
             self._first.setdefault(failure.channel, f"{failure.error}: {failure.content}")
+
+
+def _has_several_suppliers(rows: pa.RecordBatch) -> bool:
+    return SUPPLIER in rows.schema.names and len(rows[SUPPLIER].unique()) > 1
 
 
 @kept_in_worker(64)

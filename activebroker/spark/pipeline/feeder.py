@@ -65,10 +65,12 @@ class Feeder:
         division: Division,
         readers: Sequence[Reader],
         runner: FilterRunner,
+        kept: dict[str, int],
         named: Callable[[str], str] | None = None,
     ) -> None:
         self._division, self._readers, self._named = division, readers, named or str
         self._keeps_time = named is not None  # no step follows, so the header holds no order
+        self._kept = kept  # between micro-batches: the bits of each parent's output watermark
         self._runner: Any = runner
         self._scale: Any = division.scale
         self._prefixes = [each.parent and branch_prefix(each.parent) for each in division.inlets]
@@ -154,6 +156,11 @@ class Feeder:
                 above[name] = min(time, above.get(name, time))
             else:
                 items.append(progress(self._named(name), 0, 0, time))
+        if division.setting.awaited:  # a parent without rows in this micro-batch sends nothing
+            dtype = self._scale.dtype
+            for name, time in above.items():
+                self._kept[name] = np.array(time, dtype).view(np.int64).item()
+            above = {name: np.int64(bits).view(dtype).item() for name, bits in self._kept.items()}
         watermarks = tuple(
             FieldWatermark(
                 division.inlets[self._inlet(name)].time or "",

@@ -121,8 +121,8 @@ def numbered(df: DataFrame, order: list[Column]) -> DataFrame:
 
 @dataclass(frozen=True)
 class Pending:
-    """Steps that have yet to run over some rows. If the first has state, `before` has the branches
-    of each of its parents."""
+    """Steps that have yet to run over some rows. If the first has state or `lookups`, `before` has
+    the branches of each of its parents."""
 
     before: Rows | tuple[Branches, ...]
     steps: tuple[Step, ...] = ()

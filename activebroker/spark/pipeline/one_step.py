@@ -64,10 +64,8 @@ _NO_HASH = f"its key is a float or JSON. {NEW_QUERY}"
 
 def division_of(spec: FilterSpec, envelope: Envelope, setting: Setting, numbers: bool) -> Division:
     """Raises InvalidFilter and InvalidArgument."""
-    made, operator = (
-        replace(by_keys(spec.name, spec, envelope, KEY, setting), numbers=numbers),
-        spec.operator,
-    )
+    made = replace(by_keys(spec.name, spec, envelope, KEY, setting), numbers=numbers)
+    operator = spec.operator
     if operator is not None and not operator.shared:
         raise InvalidFilter(
             f"{spec.name} evaluates each supplier alone, which apply cannot do. Make it shared, "
@@ -190,10 +188,8 @@ class _AppliedRun(ChainRun):
 
     def __init__(self, chain: AppliedChain) -> None:
         super().__init__(chain)
-        self._task, self._reporter = (
-            chain.task,
-            Reporter(chain.task, payload_of(chain.reader).input),
-        )
+        self._task = chain.task
+        self._reporter = Reporter(chain.task, payload_of(chain.reader).input)
 
     def take(self, rows: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         first, count = self._reporter.seq, len(rows)
@@ -220,7 +216,7 @@ class _AppliedRun(ChainRun):
 
     def _feeder_of(self, division: Division) -> Feeder:
         decode = str if self._chain.target else lambda name: name[1:]
-        return Feeder(division, self._readers, self.runners[0], decode)
+        return Feeder(division, self._readers, self.runners[0], self.counts, decode)
 
     def _pass_on(
         self, first: int, batches: list[Batch], header: pa.RecordBatch | None = None
@@ -229,8 +225,8 @@ class _AppliedRun(ChainRun):
             return super()._pass_on(first, batches, header)
         return self._reporter.shaped(RunResult.of(batches), self._chain.schema)
 
-    def _output(self, number: int, result: RunResult) -> list[Batch]:
-        return super()._output(number, RunResult(self._reporter.told(result).output))
+    def _output(self, result: RunResult) -> list[Batch]:
+        return super()._output(RunResult(self._reporter.told(result).output))
 
     def _fail(self, failure: Failure, stops: bool = False) -> None:
         if not self._task.skip:

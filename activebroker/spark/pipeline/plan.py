@@ -111,7 +111,7 @@ class Plan:
         make = self._native_of_several if step.inlets else self._native
         if native and (rows := make(step, ordered)) is not None:
             return (Pending(rows),)
-        if step.link.division is None:
+        if step.link.division is None and not step.lookups:
             return tuple(e for own in step.inlets or [step] for e in self._after(own, ordered))
         parents = tuple(self._after(each, True) for each in step.inlets)
         parents = parents or (self._planned(step.parent, True, True),)

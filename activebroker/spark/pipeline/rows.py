@@ -95,10 +95,12 @@ class Reader:
     def batches(self, rows: pa.RecordBatch, regroups: bool = False) -> Iterator[Batch]:
         """Without a header, the rows are numbered as they come. If it `regroups`, and suppliers
         alternate often, only each supplier's rows keep their order."""
-        suppliers = (rows := self._with_header(rows))[SUPPLIER]
-        parts: Any = ((name, np.arange(*span)) for name, *span in runs(suppliers))
-        if regroups and any(islice(runs(suppliers), FEW, None)):
-            parts = groups(suppliers)
+        rows = self._with_header(rows)
+        parts: Any = [(self.channel, np.arange(len(rows)))] * bool(len(rows))
+        if SUPPLIER in rows.schema.names:
+            parts = ((name, np.arange(*span)) for name, *span in runs(rows[SUPPLIER]))
+            if regroups and any(islice(runs(rows[SUPPLIER]), FEW, None)):
+                parts = groups(rows[SUPPLIER])
         for name, own in parts:
             yield from (batch for batch, _ in self.of_supplier(name or "", rows, own))
 
@@ -113,9 +115,7 @@ class Reader:
         if SEQ not in present:
             rows = rows.append_column(SEQ, int_column(np.arange(self._next, self._next + count)))
             self._next += count
-        for name, value in ((TIME, 0), (SUPPLIER, self.channel)):
-            rows = rows if name in present else rows.append_column(name, pa.repeat(value, count))
-        return rows
+        return rows if TIME in present else rows.append_column(TIME, pa.repeat(0, count))
 
     def of_supplier(
         self, supplier: str, rows: pa.RecordBatch, numbers: Ints

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Iterator
 from functools import partial
@@ -14,7 +15,7 @@ from activebroker.filters.event_time.shifts import TICKS, ticks_in
 from activebroker.filters.event_time.timescale import LAST_YEAR, TimeScale
 from activebroker.spark.dataframe.frame import column, micros, quoted, schema_of, spark_type
 from activebroker.spark.pipeline.buckets import PACKED, by_bucket, merged
-from activebroker.spark.pipeline.division import QUERY_BUCKETS, Division
+from activebroker.spark.pipeline.division import NEW_QUERY, QUERY_BUCKETS, Division
 from activebroker.spark.pipeline.feeder import is_placed
 from activebroker.spark.pipeline.rows import AT, BUCKET, SUPPLIER, TIE
 from activebroker.spark.pipeline.stamps import NEWEST, NUMBER, RANK, stamp_fields, stamped
@@ -23,6 +24,9 @@ from activebroker.spark_engine.jvm.versions import takes_groups_of_rows
 
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame, SparkSession
+
+
+log = logging.getLogger(__name__)
 
 
 def tasks_of(session: SparkSession) -> int:
@@ -73,6 +77,12 @@ def shuffled(df: DataFrame, division: Division) -> DataFrame:
     from pyspark.sql import functions as f
 
     if df.isStreaming:
+        session = df.sparkSession
+        cores = 0 if is_remote(session) else session.sparkContext.defaultParallelism
+        if division.is_divided and not division.setting.buckets and cores > QUERY_BUCKETS:
+            log.warning(
+                "a step with state uses at most %d of %d cores. %s", QUERY_BUCKETS, cores, NEW_QUERY
+            )
         if takes_groups_of_rows():
             return df
         return df.repartition(column(BUCKET)).mapInArrow(merged, df.schema)

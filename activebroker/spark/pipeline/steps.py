@@ -30,6 +30,7 @@ from activebroker.spark.pipeline.division import (
 )
 from activebroker.spark.pipeline.keyless import sliced
 from activebroker.spark.pipeline.rows import names_of
+from activebroker.spark.pipeline.tables import Lookup
 from activebroker.windows import Aggregate
 from activebroker.windows.aggregate import FinalAggregate
 from predicate_extract import TRUE, Predicate
@@ -53,6 +54,7 @@ class Step:
     passes_on: bool = True
     predicate: Predicate = TRUE
     inlets: tuple[Step, ...] = ()  # its branches, if it has several parents
+    lookups: tuple[Lookup, ...] = ()  # in the tables that are joined
     halves: tuple[Step, ...] = ()  # that do its work in more tasks
 
     @classmethod

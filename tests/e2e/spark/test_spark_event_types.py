@@ -114,7 +114,7 @@ def test_conditions_hold_for_the_fields_and_not_for_the_columns(spark, cls, want
     assert [tuple(row) for row in apply(df, wanted, event_type=cls).collect()] == rows[:1]
 
 
-@pytest.mark.parametrize("annotation", [dict[str, int], int | str, ab.Json, list[time]], ids=str)
+@pytest.mark.parametrize("annotation", [dict[str, int], int | str, list[time]], ids=str)
 def test_fields_that_no_column_holds_are_refused(spark, annotation):
     cls = NamedTuple("Row", [("v", annotation)])  # noqa: UP014
     df = spark.createDataFrame([("a",)], "v string")

@@ -120,7 +120,8 @@ def test_other_columns_stay_whatever_their_types(
 
 def test_what_forwards_other_events_has_their_fields(spark: Any) -> None:
     df = spark.sql(ODD)
-    assert apply(df, Last, order_by="number").columns == ["number"]
+    fields = [each for each in df.columns if each not in ("a b", "class", "weird.name")]
+    assert apply(df, Last, order_by="number").columns == fields
     assert numbers(apply(df, Last, order_by="number")) == [5]
     both = df.withColumn("name", df.number.cast("string"))
     assert apply(both, Last, event_type=Numbered, order_by="number").columns == ["number"]
@@ -129,8 +130,8 @@ def test_what_forwards_other_events_has_their_fields(spark: Any) -> None:
 @pytest.mark.parametrize(
     ("error", "match", "action"),
     [
-        (UnknownField, "'pairs': its type is map", lambda df: apply(df, lambda r: r.pairs)),
-        (UnknownField, "'days'", lambda df: apply(df, lambda r: r.days)),
+        (UnknownField, "cannot be fields: 'a b'", lambda df: apply(df, lambda r: r.a_b)),
+        (UnknownField, "'days'", lambda df: apply(df, lambda r: r.day)),
         (
             InvalidFilter,
             'expected "raise" or "skip", got \'skp\'',
@@ -146,7 +147,7 @@ def test_what_forwards_other_events_has_their_fields(spark: Any) -> None:
             "supplier: expected.*'pairs'",
             lambda df: apply(df, Rising, supplier="pairs"),
         ),
-        (EventTypeError, "No column", lambda df: apply(df.select("pairs", "a b"), Odd)),
+        (EventTypeError, "No column", lambda df: apply(df.select("class", "a b"), Odd)),
         (EventRefused, "no column 'name'", lambda df: apply(df, Odd, event_type=Named)),
     ],
 )

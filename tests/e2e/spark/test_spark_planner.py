@@ -13,7 +13,7 @@ from dataframes_for_tests import plan_of, settings, shown
 import activebroker as ab
 from activebroker import windows as w
 from activebroker.core.errors import InvalidArgument, InvalidFilter
-from activebroker.spark import apply, run
+from activebroker.spark import apply, apply_each, run
 from activebroker.testing import Publish, run_pipeline
 from activebroker.windows import Aggregate, Count, IntervalJoin, Session, Sum, Tumbling
 
@@ -274,3 +274,119 @@ def test_a_wrong_option_is_refused(spark, option):
         apply(df, Thirds, **option)
     with pytest.raises(InvalidArgument, match=next(iter(option))):
         run(alone(Thirds), {"sales": df}, **option)
+
+
+def named(limit):
+    def steps(fabric):
+        cards = fabric.channel("cards", ab.Json).table("id", deleted="gone", max_bytes=limit)
+        every = fabric.channel("sales", Sale)
+        known = every.derive(lambda sale: sale.at in cards)
+        both = known.map(
+            lambda s: Sale(s.n, cards[s.n]["who"] + cards[s.at]["who"], 0), name="both"
+        )
+        both.derive(Numbered, name="out")
+        every.derive(lambda sale: str(sale.n) in cards, name="mistaken")
+
+    return steps
+
+
+CARDS = [{"id": float(n % 50), "who": f"p{n}", "gone": n % 13 == 0} for n in range(120)]
+
+
+@pytest.mark.parametrize("limit", [100, 10**6])
+def test_a_large_table_is_joined(spark, limit):
+    expected = run_pipeline(named(10**6), {"cards": CARDS, "sales": sales(0)})
+    inputs = {
+        "cards": spark.createDataFrame(CARDS),
+        "sales": spark.createDataFrame(sales(0), COLUMNS),
+    }
+    frames = run(named(limit), inputs)
+    same(frames["out"], expected["out"].contents)
+    assert frames.lost == {"both": len(expected["both"].errors)}
+    plan = frames["out"]._jdf.queryExecution().executedPlan().toString()
+    assert ("SortMergeJoin" in plan, "Broadcast" in plan) == (limit == 100, False)
+    assert "would never be found" in frames.errors["mistaken"].first().error
+
+
+def test_a_query_joins_a_large_table(spark, tmp_path):
+    write(sales(0), tmp_path / "in" / "0.parquet")
+    df = spark.readStream.schema(COLUMNS).parquet(str(tmp_path / "in"))
+    frames = run(named(100), {"cards": spark.createDataFrame(CARDS), "sales": df})
+    writer = frames["out"].writeStream.trigger(availableNow=True)
+    writer.start(out := str(tmp_path / "out"), checkpointLocation=f"{out} saved").awaitTermination()
+    expected = run_pipeline(named(10**6), {"cards": CARDS, "sales": sales(0)})
+    same(spark.read.parquet(out), expected["out"].contents)
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_a_large_table_refuses_keys_that_are_no_fields(spark, is_hidden):
+    def steps(fabric):
+        cards = fabric.channel("cards", ab.Json).table("id", max_bytes=100)
+
+        def hidden(sale):
+            sale.update(n=7)
+            return cards.get(sale["n"])
+
+        look = hidden if is_hidden else lambda sale: cards.get(hash(sale["n"]))
+        fabric.channel("sales", ab.Json).map(look, stateless=True, output=ab.Json, name="out")
+
+    inputs = {"cards": spark.createDataFrame(CARDS), "sales": spark.createDataFrame([{"n": 1}])}
+    with pytest.raises(Exception, match="A larger table is joined"):
+        run(steps, inputs)["out"].collect()
+
+
+@pytest.mark.slow(ci=True)
+def test_fused_steps_call_each_function_once_and_lose_the_same_rows(spark):
+    calls = spark.sparkContext.accumulator(0)
+
+    def chain(count):
+        def odd(sale) -> Sale:
+            count(1)
+            return {700: None, 701: Sale("x", "", 0)}.get(
+                sale.n, Sale(sale.n, "", 9 // (sale.n - 5))
+            )
+
+        def steps(fabric):
+            first = fabric.channel("sales", Sale).map(lambda s: Sale(hash(s.n), "", 0), output=Sale)
+            second = first.map(odd, stateless=True, name="odd")
+            second.derive(lambda s: hash(s.n) % (s.n - 1200) % 3 > 0, name="out")
+
+        return steps
+
+    rows = sales(0, 3000)
+    df = spark.createDataFrame(rows, COLUMNS).coalesce(1)
+    frames = run(chain(lambda n: calls.add(n)), {"sales": df}, supplier={"sales": "card"})
+    same(frames["out"], run_pipeline(chain(abs), {"sales": rows})["out"].contents)
+    assert (frames.lost, calls.value) == ({"odd": 2, "out": 1}, 3000)
+
+
+def test_the_options_of_apply_each(spark):
+    class Second(ab.FIFOFilter):
+        seen = 0
+
+        def enqueue(self, event):
+            self.seen += 1
+            if self.seen == 2:
+                super().enqueue(event)
+
+    df = spark.createDataFrame(sales(0, 8)[::-1], COLUMNS).selectExpr("*", "n % 2 AS till")
+    rules = {"second": Second, "bad": lambda sale: 1 // hash(sale.n - 2) > 5}
+    lost, by = spark.sparkContext.accumulator(0), {"supplier": "till", "order_by": "n"}
+    found = apply_each(df, rules, event_type=Sale, on_error="skip", lost=lost, **by).collect()
+    assert (sorted(each.content.n for each in found), lost.value) == ([2, 3], 1)
+    with pytest.raises(Exception, match="ZeroDivisionError"):
+        apply_each(df, rules, **by).collect()
+
+
+def test_two_windows_of_a_query_are_joined(spark, tmp_path):
+    def steps(fabric):
+        sums = Aggregate(Tumbling(20), key="card", time="at", n=Sum("n"))
+        sides = [fabric.channel(each, Sale).derive(sums, name=f"{each}_sums") for each in GIVEN]
+        fabric.derive(sides, IntervalJoin(key="card", time="start", between=(0, 0)), name="out")
+
+    parts = [
+        {"bought": GIVEN["bought"] + END[:1], "paid": []},
+        {"bought": [], "paid": GIVEN["paid"] + END[:1]},
+    ]
+    found = in_a_query(spark, tmp_path, steps, "out", parts)
+    same(found, run_pipeline(steps, GIVEN)["out"].contents)

@@ -1,0 +1,194 @@
+"""The table of a channel: broadcast, or joined if it is too large for that.
+
+In a join, Spark puts beside each event the last row of each key that it looks up. The step then
+runs as ever, on a small table of the rows beside one batch of events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+from msgspec import structs
+
+from activebroker.core.errors import EventRefused, InvalidFilter
+from activebroker.filters import Failure
+from activebroker.filters.runners.table_keeper import KeeperRunner
+from activebroker.filters.tables.binding import LOOKUPS, View
+from activebroker.filters.tables.keys import field_values, parts_of, plain
+from activebroker.filters.tables.store import Pin
+from activebroker.spark.dataframe.frame import column, quoted
+from activebroker.spark.dataframe.streams import alone
+from activebroker.spark.pipeline.chain import Chain, ChainRun, Link, payload_of
+from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, groups, names_of
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame
+
+_KEY, _ROW = "$key", "$row"
+_ORDER = ", ".join(map(quoted, (TIME, SEQ, TIE)))
+JOINABLE = (
+    "A larger table is joined, if it has no time=, and only functions without state read it, by "
+    "fields of their event, as in table[order.card]."
+)
+
+
+@dataclass(frozen=True)
+class Lookup:
+    """The `keys` that a step looks up, as in `keys_in`. The small table always has the `sample`, by
+    which it refuses keys of another type. Only the driver has the `rows`, which are `last_rows`."""
+
+    keeper: Link
+    keys: tuple[str, ...]
+    sample: pa.RecordBatch
+    rows: Any = None
+
+
+def size_of(df: DataFrame, names: Iterable[str]) -> int:
+    """About the bytes of a table's rows; rather more than it would store."""
+    text = f"to_json(struct({', '.join(map(quoted, names))}))"
+    return int(df.selectExpr(f"sum(octet_length({text}) + 64)").collect()[0][0] or 0)
+
+
+def collected(df: DataFrame) -> list[pa.RecordBatch]:
+    df = df.repartition(1).sortWithinPartitions(*map(quoted, (TIME, SEQ, TIE)))
+    return list(df.toArrow().to_batches() if hasattr(df, "toArrow") else df._collect_as_arrow())
+
+
+def pin_of(keeper: Link, parts: Iterable[pa.RecordBatch], is_bounded: bool = True) -> Pin:
+    """The table of some rows, which are in order. Raises EventRefused."""
+    envelope, reader = keeper.envelope, _reader(keeper)
+    if not is_bounded and envelope.table is not None:
+        envelope = structs.replace(envelope, table=structs.replace(envelope.table, max_bytes=2**62))
+    runner = KeeperRunner.of(payload_of(keeper), envelope, keeper.name)
+    for part in filter(len, parts):
+        result = runner.run(reader.without_header(part)[1])
+        for failure in result.failures:
+            _refuse(keeper.name, failure, JOINABLE * result.stopped)
+    return Pin(runner.generation, runner.generation.version)
+
+
+def _reader(keeper: Link) -> Reader:
+    type = payload_of(keeper).input
+    return Reader(keeper.name, type, names_of(type), True, partial(_refuse, keeper.name))
+
+
+def _refuse(name: str, failure: Failure, remedy: str = "") -> None:
+    raise alone(
+        EventRefused(f"Table {name!r} is not loaded. {failure.error} {failure.content}{remedy}")
+    )
+
+
+def last_rows(df: DataFrame, keeper: Link, sample: pa.RecordBatch) -> DataFrame:
+    """The columns `$key` and `$row`."""
+    from pyspark.sql import functions as f
+
+    def keyed(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        reader, spec = _reader(keeper), keeper.envelope.table
+        assert spec is not None
+        for rows in filter(len, batches):
+            pin_of(keeper, [sample, rows], False)  # it refuses the rows that a broadcast would
+            parts = (
+                [field_values(e, name) for name in spec.key] for e in reader.without_header(rows)[1]
+            )
+            keys = [_text(key) for part in parts for key in zip(*part, strict=True)]
+            yield rows.append_column(_KEY, pa.array(keys, pa.string()))
+
+    last = f.expr(f"max_by(struct({', '.join(map(quoted, df.columns))}), struct({_ORDER}))")
+    return _with_keys(df, keyed, [_KEY]).groupBy(column(_KEY)).agg(last.alias(_ROW))
+
+
+def with_rows(
+    df: DataFrame, link: Link, names: tuple[str, ...], lookups: tuple[Lookup, ...]
+) -> DataFrame:
+    """The events for a step, with a `$key` and a `$row` for each key that they look up."""
+    sources = {f"{n}_{m}": key for n, e in enumerate(lookups) for m, key in enumerate(e.keys)}
+
+    def keyed(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        reader = Reader("", payload_of(link).input, names, True, lambda failure: None)
+        for rows in filter(len, batches):
+            events = [e for batch in reader.without_header(rows)[1] for e in batch.read()[1]]
+            made = rows
+            for name, source in sources.items():
+                function, keys = eval(source, {}), list[str | None]([None] * len(rows))
+                for event in events:
+                    try:  # noqa: SIM105 - for each event
+                        keys[event.seq] = _text(function(event.content))
+                    except Exception:  # noqa: BLE001 - the step reports it, if it gets that far
+                        pass
+                made = made.append_column(_KEY + name, pa.array(keys, pa.string()))
+            yield made
+
+    df = _with_keys(df, keyed, [_KEY + name for name in sources])
+    for name in sources:
+        # Spark's estimate of what Python makes may be tiny, and a broadcast passes the driver.
+        table = lookups[int(name.partition("_")[0])].rows.toDF(_KEY + name, _ROW + name)
+        df = df.join(table.hint("merge"), _KEY + name, "left")
+    return df
+
+
+def _with_keys(df: DataFrame, keyed: Callable[..., Any], names: list[str]) -> DataFrame:
+    from pyspark.sql.types import StringType, StructField, StructType
+
+    return df.mapInArrow(
+        keyed, StructType([*df.schema, *(StructField(e, StringType()) for e in names)])
+    )
+
+
+def _text(key: object) -> str | None:
+    """Equal for keys that are equal in a table."""
+    if (key := plain(key)) is None:
+        return None
+    return ascii([int(e) if isinstance(e, int | float) and not e % 1 else e for e in parts_of(key)])
+
+
+@dataclass(frozen=True)
+class JoinedChain(Chain):
+    """Its rows are those of `with_rows`."""
+
+    lookups: tuple[Lookup, ...] = field(kw_only=True)
+
+    @classmethod
+    def of(cls, chain: Chain, lookups: tuple[Lookup, ...]) -> JoinedChain:
+        return cls(**vars(chain), lookups=tuple(replace(each, rows=None) for each in lookups))
+
+    def start(self) -> ChainRun:
+        return _JoinedRun(self)
+
+
+class _JoinedRun(ChainRun):
+    _chain: JoinedChain
+
+    def take(self, rows: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+        bound, views, link = LOOKUPS.get(), list[_JoinedView](), self._chain.links[0]
+        assert bound is not None
+        for n, lookup in enumerate(self._chain.lookups):
+            parts, keys = [lookup.sample], set[str | None]([None])
+            for name in (f"{n}_{m}" for m in range(len(lookup.keys))):
+                firsts = {key: own[0] for key, own in groups(rows[_KEY + name])}
+                found = rows[_ROW + name].take(list(firsts.values())).drop_null()
+                parts.append(pa.RecordBatch.from_struct_array(found))
+                keys.update(firsts)
+            views.append(_JoinedView(lookup.keeper.name, pin_of(lookup.keeper, parts, False), keys))
+        bound.views |= {each.name: each for each in views}
+        self.runners[0] = self._runner(link)  # the last one may have cached rows
+        made = list(super().take(rows))
+        for view in (each for each in views if each.missed):
+            text = f"Step {link.name!r} changes a key before it looks that up in {view.name!r}."
+            raise alone(InvalidFilter(f"{text} {JOINABLE} Compute the key in a step above."))
+        return iter(made)
+
+
+class _JoinedView(View):
+    """Notes a lookup of a key that was not joined, since the filter may catch an error."""
+
+    def __init__(self, name: str, pin: Pin, keys: set[str | None]) -> None:
+        super().__init__(name, pin)
+        self.classes, self._keys, self.missed = set(), keys, False  # so that all keys get to `find`
+
+    def find(self, given: Any, time: float | None, text: bool) -> Any:
+        self.missed |= _text(given) not in self._keys
+        return super().find(given, time, text)
