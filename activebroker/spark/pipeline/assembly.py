@@ -96,7 +96,8 @@ class Assembly:
         before, steps, (below, target) = pending.before, pending.steps, following or (None, None)
         for step in reversed(steps):
             names = step.needs(None if schema is FAILURE else names)
-        first, by_parent = steps[0] if steps else below, (names,)
+        first = steps[0] if steps else below
+        by_parent: tuple[Names, ...] = (names,)
         if isinstance(before, Rows):
             source, ours = before.channel, before.ours
             df = _for_python(self.whole(before, names), names, first)

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from activebroker.events import Batch
 from activebroker.events.small_batch import Ints
-from activebroker.filters import SHARED, FilterRunner, RunResult
+from activebroker.filters import SHARED, RunResult
 from activebroker.filters.aligned.aligner import Released
 from activebroker.filters.aligned.evaluator import Evaluator
 from activebroker.filters.aligned.operator_runner import EvaluationConsumer, OperatorRunner
@@ -64,7 +64,7 @@ class Feeder:
         self,
         division: Division,
         readers: Sequence[Reader],
-        runner: FilterRunner,
+        runner: Any,
         kept: dict[str, int],
         named: Callable[[str], str] | None = None,
     ) -> None:

@@ -1,8 +1,8 @@
 """Several parents, the order of rows, and the division among tasks, against a fabric."""
 
 import random
-from dataclasses import asdict, dataclass, replace
-from datetime import date, timedelta
+from dataclasses import asdict, dataclass, make_dataclass, replace
+from datetime import date, datetime, timedelta
 from uuid import UUID
 
 import pyarrow as pa
@@ -390,3 +390,41 @@ def test_two_windows_of_a_query_are_joined(spark, tmp_path):
     ]
     found = in_a_query(spark, tmp_path, steps, "out", parts)
     same(found, run_pipeline(steps, GIVEN)["out"].contents)
+
+
+@dataclass(frozen=True)
+class Visit:
+    user: UUID
+    day: date
+    at: datetime
+
+
+@pytest.mark.parametrize("key", ["user", "day"])
+def test_uuids_and_dates_are_divided(spark, key):
+    def steps(fabric):
+        visits = fabric.channel("visits", Visit).map(lambda e: [e][0], output=Visit)
+        visits.derive(Aggregate(Session(5), key=key, time="at", n=Count()), name="out")
+
+    df = spark.range(50).selectExpr(
+        "uuid() user", "date_from_unix_date(int(id)) day", "localtimestamp() at"
+    )
+    tasks = run(steps, {"visits": df})["out"].selectExpr("spark_partition_id()").collect()
+    assert len(tasks) == 50 and len({*tasks}) > 1
+
+
+def test_a_native_join_of_a_channel_with_itself_by_timestamps(spark, tmp_path):
+    cls = make_dataclass("Seen", [("card", str), ("at", datetime)], frozen=True)
+    rows = [
+        cls("ab"[n % 2], datetime(2026, 3, 29, 1) + timedelta(minutes=n * n)) for n in range(14)
+    ]
+    pq.write_table(pa.Table.from_pylist([*map(asdict, rows)]), tmp_path / "0.parquet")
+
+    def steps(fabric):
+        join = IntervalJoin(key="card", time="at", between=(1, 1920), how="left")
+        fabric.derive([fabric.channel("seen", cls)] * 2, join, name="out")
+
+    with settings(spark, "true"):
+        df = spark.read.parquet(str(tmp_path)).selectExpr("coalesce(card, '') card", "at")
+        found = run(steps, {"seen": df})["out"]
+        assert "Join " in plan_of(found)
+        same(found, run_pipeline(steps, {"seen": rows})["out"].contents)

@@ -1,9 +1,10 @@
 """The steps of a pipeline in a streaming query, without Spark: buckets, progress and states."""
 
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
+from uuid import UUID
 
 import pandas as pd
 import pyarrow as pa
@@ -47,16 +48,17 @@ def windows(size=10):
     return Aggregate(Tumbling(size), key="card", time="at", cents=Sum("cents"))
 
 
-def micro_batch(filter, orders, states):
+def micro_batch(filter, orders, states, count=None):
     """The results. `states` are by bucket."""
     type, spec, names = EventType.of(Order), FilterSpec.of(filter), ("card", "at", "cents")
     envelope, output = pack(spec, type, analyse(spec, type), key=b"k"), spec.output_type(type)
-    link = Step.of(
-        "sums", "orders", filter, (type, output), envelope, b"k", Setting(streams=True)
-    ).link
+    setting = Setting(streams=True, buckets=count)
+    link = Step.of("sums", "orders", filter, (type, output), envelope, b"k", setting).link
     fed = pa.schema([*HEADER, *type.schema, (buckets.BUCKET, pa.int32()), (AT, pa.int64())])
     fed = pa.schema(each.with_nullable(True) for each in fed)
-    above = Chain("orders", (names,), False, (), link, fed, Target(link, link.division, 0, 32))
+    above = Chain(
+        "orders", (names,), False, (), link, fed, Target(link, link.division, 0, count or 32)
+    )
     result = pa.schema([*HEADER, *output.schema])
     own = Chain("orders", (names,), True, (link,), link, result)
     rows = pa.RecordBatch.from_pylist([{"$supplier": "s", **vars(each)} for each in orders])
@@ -137,3 +139,34 @@ def test_a_window_closes_in_the_micro_batch_of_the_window_above(key):
         made = (frame for _, group in groups for frame in step.step(iter([group]), State()))
         packed = list(step.unpacked(map(pa.RecordBatch.from_pandas, made)))
     assert [row["cents"] for each in packed for row in each.to_pylist()] == [3]
+
+
+def test_the_state_of_a_query_with_buckets_continues_with_their_number():
+    later = [Order("a", 4, 2), Order("a", 30, 0)]
+    state = (STORED.with_stem("pipeline_step_3_buckets").read_bytes(),)
+    assert micro_batch(windows(), later, {29: State(state)}, 40) == [("a", 0, 7)]
+    with pytest.raises(PayloadRefused, match="buckets"):
+        micro_batch(windows(), later, {29: State(state)}, 41)
+
+
+def test_the_hash_of_all_types_never_changes():
+    keys = 1, 1.0, (1, "a"), (1.0, "a"), UUID(int=1), date(2026, 1, 2)
+    assert [*map(buckets.any_hash, keys)] == [
+        81769047,
+        81769047,
+        2437088828,
+        2437088828,
+        4073500721,
+        3991996748,
+    ]
+
+
+def test_alternating_suppliers_pass_a_map_in_one_batch():
+    type, spec = EventType.of(Order), FilterSpec.of(filter := Map(lambda e: [e][0], output=Order))
+    envelope = pack(spec, type, analyse(spec, type), key=b"k")
+    link = Step.of("copy", "orders", filter, (type, type), envelope, b"k", Setting()).link
+    schema = pa.schema([*HEADER, *type.schema])
+    chain = Chain("orders", (("card", "at", "cents"),), False, (link,), link, schema)
+    rows = [{"$supplier": f"s{n % 8}", "$seq": -n, **vars(Order("a", n, 0))} for n in range(200)]
+    (made,) = chain.whole(iter([pa.RecordBatch.from_pylist(rows)]))
+    assert made.select(list(rows[0])).to_pylist() == rows
