@@ -95,7 +95,8 @@ class Plan:
             seq,
             tie,
         )
-        df = numbered(rows.df, [column("end")])
+        end = "try_cast(`end` * 1e6 AS BIGINT)" if ("end", "double") in rows.df.dtypes else "`end`"
+        df = numbered(rows.df, [f.expr(end)])
         return replace(rows, df=df.select(*header, *map(quoted, names_of(rows.type))))
 
     def failures(self, channel: str) -> DataFrame:
