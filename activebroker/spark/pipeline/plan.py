@@ -88,7 +88,8 @@ class Plan:
         is_window = step is not None and type(step.filter) is windows.Aggregate
         if not is_window or (rows := _bare(self._planned(channel, False, True))) is None:
             return self.rows(channel)
-        seq, tie = (f.monotonically_increasing_id().alias(each) for each in (SEQ, TIE))
+        seq = f.xxhash64(*map(quoted, names_of(rows.type))).alias(SEQ)  # equal in each attempt
+        tie = f.lit(0).cast("long").alias(TIE)
         header = (
             f.lit(windows.Aggregate.__name__).alias(SUPPLIER),
             column(SEQ).alias(TIME),
