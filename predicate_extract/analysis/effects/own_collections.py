@@ -17,7 +17,7 @@ def own_names(source: Source, given: Collection[str]) -> frozenset[str]:
 
     What such a collection holds may have other owners. The caller checks what the function calls.
     """
-    parents, new, others = source.file.parents, set(), set()
+    parents, new, others = source.file.parents, set[str](), set[str]()
     for node in source.walk():
         if isinstance(node, ast.arg):
             is_given = node.arg in given and parents[node] is source.node.args

@@ -10,6 +10,7 @@ import pytest
 
 import activebroker as ab
 from activebroker.core.errors import SparkUnavailable
+from activebroker.fabric.broker.spark_brokers import _slots
 from activebroker.spark import apply_each, run
 from activebroker.spark_engine.jvm.versions import installed
 from activebroker.windows import Aggregate, Count, Deduplicate, IntervalJoin, Sum, Tumbling
@@ -43,11 +44,11 @@ def test_sources_a_join_a_lookup_a_window_and_sinks(spark, tmp_path, type):
         paid = fabric.derive([orders, payments], IntervalJoin(key="id", time="at", between=(0, 5)))
         priced = paid.map(lambda pair: Order(0, int(pair.time), prices[pair.id]["cents"]))
         window = Aggregate(Tumbling(60), key="id", time="at", cents=Sum("cents"))
-        priced.derive(window, name="totals").add_sink(f"file://{tmp_path}/totals/?format=parquet")
+        priced.derive(window, name="totals").add_sink(f"{tmp_path}/totals.parquet/")
         orders.union(payments).add_sink(f"{tmp_path}/both.jsonl")
 
     frames = run(shop, sinks=True)
-    assert sorted(pq.read_table(tmp_path / "totals")["cents"].to_pylist()) == [3, 12]
+    assert sorted(pq.read_table(tmp_path / "totals.parquet")["cents"].to_pylist()) == [3, 12]
     assert len((tmp_path / "both.jsonl").read_text().splitlines()) == 11
     assert sorted((row.start, row.cents) for row in frames["totals"].collect()) == [
         (0, 3),
@@ -89,3 +90,7 @@ def test_a_streaming_query(spark, tmp_path):
     if installed() < (4, 0):
         with pytest.raises(SparkUnavailable, match=r"needs PySpark 4\.\d or later"):
             frames["hours"]
+
+
+def test_the_scheduler_counts_the_slots_for_brokers(spark):
+    assert _slots(spark.sparkContext) == spark.sparkContext.defaultParallelism
