@@ -1,0 +1,95 @@
+"""Writes the sinks and logs of a pipeline: checks all, writes all, and then publishes."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from activebroker.core.errors import ActiveBrokerError, ConnectorFailed, error_line
+from activebroker.events import EventType
+from activebroker.filters.pickling.pickler import dumps
+from activebroker.io import Url
+from activebroker.io.files.listing import is_stream
+from activebroker.io.url import FILE
+from activebroker.protocol.specs import LogSpec
+from activebroker.spark.connectors.base import absolute, located
+from activebroker.spark.connectors.direct_output import MarkedOutput, RelayedOutput
+from activebroker.spark.connectors.output import Output, Target
+from activebroker.spark.connectors.staged_output import StagedOutput, load_of
+from activebroker.spark.pipeline import losses
+from activebroker.spark.pipeline.plan import Plan
+
+log = logging.getLogger(__name__)
+
+
+class Sinks(ExitStack):
+    """With `ordered`, the files of a folder have the channel's order."""
+
+    def __init__(self, ordered: bool) -> None:
+        super().__init__()
+        self._ordered, self._outputs = ordered, list[Output]()
+
+    def add(self, name: str, channel: str, type: EventType, to: Url | LogSpec) -> str:
+        """Return why it has one writer, if it has. Raises what the sink refuses; starts no job."""
+        url = absolute(to) if isinstance(to, Url) else Url(FILE)
+        if url.scheme == "delta" and "${" not in url.host:
+            path = Path(f"{url.host}/{url.path}").expanduser().absolute()
+            url = replace(url, host="", path=str(path).removeprefix("/"))
+        target = Target(channel, dumps(type.cls), None, name, secrets.token_hex(8), url)
+        output: Output
+        with _explained(target):
+            if isinstance(to, LogSpec):
+                output = RelayedOutput(target, self, located(to))
+            elif (load := load_of(target)) is not None:
+                output = StagedOutput(target, self, load, self._ordered)
+            elif target.sink().guarantee != "exactly once" or (
+                url.scheme == FILE and is_stream(url.path)
+            ):
+                output = RelayedOutput(target, self)
+            else:
+                output = MarkedOutput(target, self)
+        self._outputs.append(output)
+        return output.serial
+
+    def write(self, plan: Plan, lost: Any) -> dict[str, int]:
+        """Return how many rows each has taken. An error gets a note with the state of each."""
+        states = {each.target.name: "is unchanged" for each in self._outputs}
+        written = dict.fromkeys(states, 0)
+        try:
+            # What can be taken back comes first.
+            for output in sorted(self._outputs, key=lambda each: not each.is_staged):
+                output.target = target = replace(output.target, lost=lost)
+                log.info("writing %s", name := target.name)
+                states[name] = states[name] if output.is_staged else "may be incomplete"
+                with losses.once(lost):
+                    tallies = output.write(plan)
+                states[name] = states[name] if output.is_staged else "is complete"
+                for each in tallies:
+                    written[name] += each.rows - each.refused
+                    if each.refused and lost is not None:
+                        lost.add({name: (each.refused, each.reason)})
+            for output in (each for each in self._outputs if each.is_staged):
+                states[output.target.name] = "has failed in publishing"
+                with _explained(output.target):
+                    output.publish()
+                states[output.target.name] = "is complete"
+        except BaseException as error:
+            error.add_note(" ".join(f"Sink {name!r} {state}." for name, state in states.items()))
+            raise
+        return written
+
+
+@contextmanager
+def _explained(target: Target) -> Iterator[None]:
+    try:
+        yield
+    except ActiveBrokerError:
+        raise
+    except OSError as error:
+        text = f"The driver cannot write {target.name!r}: {error_line(error)}"
+        raise ConnectorFailed(target.url.expanded().scrubbed(text), cause="cannot_write") from None

@@ -1,0 +1,231 @@
+"""Reads the sources of a channel in Spark's tasks, with the readers that a fabric uses.
+
+The driver fixes the splits, so every attempt of a task reads the same records. Each task gets
+neighbouring splits, so the DataFrame has the order of the source.
+"""
+
+from __future__ import annotations
+
+import math
+import pickle
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property, partial
+from itertools import groupby
+from operator import itemgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+
+from activebroker.events import Batch, EventType
+from activebroker.fabric.loaded_table import SourcedTable
+from activebroker.filters import Failure
+from activebroker.filters.pickling.pickler import dumps
+from activebroker.filters.tables.store import Pin
+from activebroker.io import Url
+from activebroker.io.files.reader import Demand
+from activebroker.io.snapshots.base import Snapshot, Split
+from activebroker.io.snapshots.files import LocalFiles
+from activebroker.io.snapshots.schemes import snapshot_of
+from activebroker.protocol.letters import Letter
+from activebroker.records.target import parsed_type
+from activebroker.spark.connectors import parquet_scan
+from activebroker.spark.connectors.base import TaskConnector
+from activebroker.spark.connectors.read_tasks import in_tasks, pickles, unpickled
+from activebroker.spark.dataframe.frame import schema_of
+from activebroker.spark.pipeline.chain import FAILURE
+from activebroker.spark.pipeline.plan import Rows, row_schema
+from activebroker.spark.pipeline.rows import Writer, names_of
+from activebroker.spark.pipeline.serial import Serial
+from activebroker.spark_engine.jvm.gateway import is_remote
+from predicate_extract import TRUE, Predicate
+from predicate_extract.algebra.projection import Projection
+
+if TYPE_CHECKING:
+    from pyspark.sql import DataFrame, SparkSession
+
+TASK_BYTES = 128 << 20  # of several splits, at most
+OPEN_BYTES = 4 << 10  # take as long to read as a split takes to open
+LARGE = 16 << 20  # bytes that are worth a job to divide, and a warning if one task reads them
+MANY_ROWS = 50_000  # are not left to a single task of Spark's scan
+MANY_FOOTERS = 2000  # are read by a job
+Part = tuple[Snapshot, Split]
+Blocks = Iterator[tuple[pa.RecordBatch | None, list[Failure]]]
+
+
+class Sources:
+    """The driver's side. Raises InvalidArgument and ConnectorFailed if a source has no input."""
+
+    def __init__(
+        self,
+        session: SparkSession,
+        channel: str,
+        type: EventType,
+        urls: Mapping[str, Url],
+        lost: Any,
+        serial: Serial,
+    ) -> None:
+        self._session, self._channel, self._type = session, channel, type
+        self._reader = _TaskReader(channel, dumps(type.cls), lost)
+        self._width = int(session.conf.get("spark.sql.shuffle.partitions"))
+        if not is_remote(session):
+            self._width = max(self._width, session.sparkContext.defaultParallelism)
+        self._stored: dict[Demand, DataFrame] = {}
+        self._parts: list[Part] = []
+        for snapshot in map(snapshot_of, urls, urls.values()):
+            with snapshot.reporting():
+                self._parts += ((snapshot, each) for each in snapshot.splits(type))
+        self._share = max(1, sum(split.size for _, split in self._parts) / self._width)
+        for snapshot, split in self._parts:
+            if not snapshot.is_repeatable:
+                why = "its server is read over one connection. The steps below it use all tasks"
+                serial.note(snapshot.name, why)
+            is_large = split.size > LARGE and self._count(split) > 1
+            if is_large and (why := snapshot.why_serial(split)):
+                serial.note(snapshot.name, why)
+
+    def rows(self, ordered: bool, demand: Demand | None = None) -> Rows:
+        """With a `demand`, unwanted rows may be missing, and unneeded columns may be null."""
+        if (schema := self._scan_schema) is not None:
+            suppliers = [snapshot.name for snapshot, _ in self._parts] if ordered else None
+            if (df := parquet_scan.scan(self._session, schema, self._paths, suppliers)) is not None:
+                return Rows(self._channel, df, self._type)
+        df = self._read(self._reader.events, row_schema(self._type), demand)
+        return Rows(self._channel, df, self._type, ours=True)
+
+    def failures(self) -> DataFrame:
+        """The bad records."""
+        return self._read(self._reader.bad_records, FAILURE)
+
+    def _read(
+        self,
+        take: Callable[[Blocks], Iterator[Any]],
+        schema: pa.Schema,
+        demand: Demand | None = None,
+    ) -> DataFrame:
+        demand = demand or Demand(self._type, TRUE)
+        read = partial(self._reader.blocks, demand.predicate, demand.fields)
+        if all(snapshot.is_repeatable for snapshot, _ in self._parts):
+            return in_tasks(self._session, self._tasks, lambda parts: take(read(parts)), schema)
+        if demand not in self._stored:  # a second attempt or action might find other records
+            df = pickles(self._session, self._tasks, read)
+            df = df.selectExpr("*", "monotonically_increasing_id() AS n").localCheckpoint()
+            self._stored[demand] = df.repartitionByRange(self._width, "n").sortWithinPartitions("n")
+        return self._stored[demand].mapInArrow(lambda e: take(unpickled(e)), schema_of(schema))
+
+    @cached_property
+    def _paths(self) -> list[Path]:
+        return [
+            snapshot.path(split)
+            for snapshot, split in self._parts
+            if isinstance(snapshot, LocalFiles) and snapshot.options.format in (None, "parquet")
+        ]
+
+    @cached_property
+    def _scan_schema(self) -> pa.Schema | None:
+        """None unless Spark's scan gives our rows, and divides them among tasks."""
+        paths, type = self._paths, self._type
+        if not (0 < len({*paths}) == len(self._parts) and parquet_scan.may_scan(type, paths)):
+            return None
+        if (first := parquet_scan.footer_of(type, paths[0])) is None:
+            return None
+        footers = [first, *self._mapped(self._reader.footers, paths[1:], len(paths) > MANY_FOOTERS)]
+        if any(each is None or each.types != first.types for each in footers):
+            return None
+        most = max(MANY_ROWS, sum(each.rows for each in footers) * 2 / 3)
+        if self._width > 1 and any(each.undivided > most for each in footers):
+            return None
+        return pa.schema(zip(type.schema.names, first.types, strict=True))
+
+    def _count(self, split: Split) -> int:
+        """How many tasks a split deserves."""
+        return round(split.size / self._share)
+
+    @cached_property
+    def _tasks(self) -> list[list[Part]]:
+        large = [(*part, count) for part in self._parts if (count := self._count(part[1])) > 1]
+        cuts = iter(self._mapped(_cut, large, sum(each[1].size for each in large) > LARGE))
+        parts = [
+            (snapshot, each)
+            for snapshot, split in self._parts
+            for each in (next(cuts) if self._count(split) > 1 else [split])
+        ]
+        total = sum(split.size + OPEN_BYTES for _, split in parts)
+        count, before = max(self._width, total // TASK_BYTES), 0
+        tasks: dict[int, list[Part]] = {}
+        for number, (snapshot, split) in enumerate(parts):
+            size = split.size + OPEN_BYTES
+            task = tasks.setdefault((before + size // 2) * count // total, [])
+            task.append((snapshot, split._replace(number=number)))
+            before += size
+        return list(tasks.values())
+
+    def _mapped(
+        self, work: Callable[[Any], Iterator[Any]], items: Sequence[Any], by_job: bool
+    ) -> list[Any]:
+        """What `work` yields for the items, in their order."""
+        if not by_job:
+            return list(work(items))
+        step = math.ceil(len(items) / self._width)
+        shares = [items[at : at + step] for at in range(0, len(items), step)]
+        return [pickle.loads(row[0]) for row in pickles(self._session, shares, work).collect()]
+
+
+@dataclass(frozen=True)
+class _TaskReader(TaskConnector):
+    def footers(self, paths: Sequence[Path]) -> Iterator[parquet_scan.Footer | None]:
+        return map(partial(parquet_scan.footer_of, self.type), paths)
+
+    def blocks(self, wanted: Predicate, fields: Projection, parts: Sequence[Part]) -> Blocks:
+        demand = Demand(type := self.type, wanted, fields)
+        whole, parsed = row_schema(type), row_schema(type, names_of(parsed_type(type, fields)))
+        writer = Writer(self.channel, type, parsed, is_read=True)
+        for snapshot, own in groupby(parts, itemgetter(0)):
+            for batch, bad in snapshot.events([split for _, split in own], demand):
+                rows = None if batch is None else _padded(writer.rows(batch), whole)
+                yield rows, _failures(self.channel, bad)
+
+    def events(self, blocks: Blocks) -> Iterator[pa.RecordBatch]:
+        for rows, failures in blocks:
+            self.note(len(failures), failures)
+            if rows is not None:
+                yield rows
+
+    def bad_records(self, blocks: Blocks) -> Iterator[pa.RecordBatch]:
+        for _, failures in blocks:
+            if rows := [{n: getattr(each, n, 1) for n in FAILURE.names} for each in failures]:
+                yield pa.RecordBatch.from_pylist(rows, FAILURE)
+
+
+def table_rows(table: SourcedTable, lost: Any) -> Pin:
+    """Those of a table of a file, a frame, or a source that ends. The driver reads that source."""
+    if (url := table._source_url()) is None:
+        return table._pin()
+    snapshot, counter = snapshot_of(table.name, url), TaskConnector(table.name, b"", lost)
+    with snapshot.reporting():
+        splits = [e._replace(number=n) for n, e in enumerate(snapshot.splits(table.type))]
+
+    def batches() -> Iterator[Batch]:
+        for batch, bad in snapshot.events(splits, Demand(table.type, TRUE)):
+            counter.note(len(bad), _failures(table.name, bad))
+            if batch is not None:
+                yield batch
+
+    return table._kept(([each] for each in batches()), lambda bad: counter.note(len(bad), bad))
+
+
+def _padded(rows: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    present = set(rows.schema.names)
+    columns = [rows[e.name] if e.name in present else pa.nulls(len(rows), e.type) for e in schema]
+    return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+def _failures(channel: str, letters: list[Letter]) -> list[Failure]:
+    return [Failure(channel, e.filter, e.supplier, e.seq, e.error, "", e.content) for e in letters]
+
+
+def _cut(large: Sequence[tuple[Snapshot, Split, int]]) -> Iterator[list[Split]]:
+    for snapshot, split, count in large:
+        with snapshot.reporting():
+            yield snapshot.cut(split, count)

@@ -1,0 +1,310 @@
+"""`activebroker.spark.run`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Literal
+
+from activebroker.core.combinations import Feature, check
+from activebroker.core.errors import InvalidArgument, suggestion
+from activebroker.events import type_of
+from activebroker.fabric import Fabric
+from activebroker.fabric.pipelines import application
+from activebroker.fabric.pipelines.matching import name_steps
+from activebroker.fabric.pipelines.recording import Recorded, Recording
+from activebroker.filters.tables.store import Pin
+from activebroker.io import Url
+from activebroker.io.snapshots.schemes import ends
+from activebroker.spark.connectors.demand import demand_of
+from activebroker.spark.connectors.sinks import Sinks
+from activebroker.spark.connectors.sources import Sources, table_rows
+from activebroker.spark.connectors.stored_log import StoredLog
+from activebroker.spark.dataframe.broadcast import Shipped, shipped
+from activebroker.spark.pipeline import losses, tables
+from activebroker.spark.pipeline.chain import Link
+from activebroker.spark.pipeline.division import Setting
+from activebroker.spark.pipeline.graph import Graph
+from activebroker.spark.pipeline.lookup_keys import keys_in
+from activebroker.spark.pipeline.plan import Plan, Rows
+from activebroker.spark.pipeline.rows import names_of
+from activebroker.spark.pipeline.serial import Serial
+from activebroker.spark.pipeline.steps import check_type, refuse
+from activebroker.spark_engine.jvm.gateway import is_remote
+from activebroker.spark_engine.jvm.session import require_extra, session
+
+if TYPE_CHECKING:
+    from pyspark.sql import Column, DataFrame, SparkSession
+
+
+class _Lazy(Mapping[str, "DataFrame"]):
+    def __init__(self, names: list[str], make: Callable[[str], DataFrame]) -> None:
+        self._names, self._make = names, cache(make)
+
+    def __getitem__(self, name: str) -> DataFrame:
+        if name not in self._names:
+            raise KeyError(f"The pipeline has no channel {name!r}.{suggestion(name, self._names)}")
+        return self._make(name)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._names
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def __repr__(self) -> str:
+        return f"<DataFrames of {', '.join(self._names)}>"
+
+
+class Frames(_Lazy):
+    """A DataFrame for each channel of a pipeline, by name.
+
+    `errors[name]` has the rows that a channel has lost: `channel`, `filter`, `error`, `traceback`,
+    `content`, and the `count` of rows that each stands for. It runs the steps again. `written` has
+    the number of rows in each sink and log, after `sinks=True`. `serial` names the steps, sources
+    and sinks that run in one task, each with the reason.
+    """
+
+    errors: Mapping[str, DataFrame]
+    written: dict[str, int]
+    serial: dict[str, str]
+    _lost: Any
+
+    @property
+    def lost(self) -> dict[str, int]:
+        """How many rows each channel has lost, summed over all actions on the DataFrames so far.
+
+        It is empty with Spark Connect.
+        """
+        found = {} if self._lost is None else self._lost.value
+        return {name: count for name, (count, _) in found.items()}
+
+
+def run(
+    pipeline: Callable[[Fabric], object],
+    inputs: Mapping[str, DataFrame] | None = None,
+    *,
+    sinks: bool = False,
+    supplier: Mapping[str, str | Column] | None = None,
+    order_by: Mapping[str, str | Column] | None = None,
+    sort_by_time: Literal["all", "windows", "none"] = "windows",
+    buckets: int | None = None,
+) -> Frames:
+    """Run a pipeline's function on Spark, and return a DataFrame for each of its channels.
+
+    `inputs` are DataFrames, batches or streams, that replace the sources of the channels which
+    they name. Any other channel is read from its sources, or without any from its log. Every
+    `at=` and `since=` is ignored. With `sinks`, the call writes the sinks and logs, in tasks.
+
+    The events of an input are in the order of its DataFrame, or of its column in `order_by`. They
+    have one supplier, unless `supplier` names a column. `sort_by_time` says which steps get a
+    batch, and each micro-batch, sorted by their own time instead: "windows" (with patterns, joins
+    and shared keyed filters), "all" (also other keyed filters with a watermark), or "none", with
+    which rows can be late as on a fabric. In a streaming query, `buckets` is the number of key
+    groups of a step, by default 32; it cannot change once the query has a checkpoint.
+
+    A row on which a step fails is dropped, as a dead letter is: see `Frames`, and
+    docs/guide/spark.md.
+
+    Raises InvalidFilter for a step that cannot run on Spark, before any job starts;
+    InvalidArgument, EventRefused, and what the function raises.
+    """
+    require_extra()
+    inputs, supplier, order_by = dict(inputs or {}), supplier or {}, order_by or {}
+    for option, given in (("supplier", supplier), ("order_by", order_by)):
+        if not isinstance(given, Mapping) or not given.keys() <= inputs.keys():
+            raise InvalidArgument(
+                f'{option} names a column for each input, as in {{"orders": "id"}}.'
+            )
+    for name, df in inputs.items():
+        if not hasattr(df, "isStreaming"):
+            raise InvalidArgument(f"The input {name!r} is a {type(df).__name__}, not a DataFrame.")
+    with Fabric() as fabric:
+        recorder = application.record(
+            fabric, pipeline, getattr(pipeline, "__name__", "").strip("<>") or "pipeline", True
+        )
+        for name in recorder.recording.leave_out_feeds() * sinks:
+            check(f"Sink {name!r} takes dead letters", Feature.LETTER_SINK, Feature.DATAFRAME)
+        job = _Job(recorder.recording, recorder.signing_key, inputs, Setting(sort_by_time, buckets))
+    job.check(sinks)
+    spark = next((df.sparkSession for df in inputs.values()), None) or session()
+    rows = {
+        name: Rows.given(name, df, job.types[name], supplier.get(name), order_by.get(name))
+        for name, df in inputs.items()
+    }
+    with Sinks(ordered=bool(order_by)) as outputs:
+        if sinks:
+            job.add_outputs(outputs)
+        return job.frames(spark, rows, outputs)
+
+
+class _Job:
+    """The steps of a recording by kind, with each log replaced by its parent."""
+
+    def __init__(
+        self, recording: Recording, key: bytes, inputs: Mapping[str, DataFrame], options: Setting
+    ) -> None:
+        self._recording, self._key, self._inputs = recording, key, inputs
+        name_steps(recording.pipeline, recording.steps, (), [])
+        for name in inputs.keys() - recording.roots.keys():
+            raise InvalidArgument(
+                f"The pipeline opens no channel {name!r}.{suggestion(name, recording.roots)}"
+            )
+        self.types = {name: type_of(each["type"]) for name, each in recording.roots.items()}
+        self._above: dict[str, str] = {}  # by log
+        graph = Graph(inputs, options, key, lambda name: self._above.get(name, name))
+        self._steps = graph.steps
+        read = {parent for each in recording.steps for parent in each.step.parents}
+        self.serial = Serial()
+        for each in recording.steps:
+            name, parent = each.step.name, self._parent(each)
+            if each.step.kind == "log":
+                self._above[name], self.types[name] = parent, self.types[parent]
+            elif each.step.kind == "filter":
+                step = graph.add(each, is_last=name not in read)
+                self.types[name] = step.output
+                if (division := step.link.division) is not None and division.serial:
+                    self.serial.note(name, division.serial)
+
+    def _parent(self, recorded: Recorded) -> str:
+        return self._above.get(parent := recorded.step.parents[0], parent)
+
+    def _of(self, kind: str, parent: str | None = None) -> list[Recorded]:
+        own = (each for each in self._recording.steps if each.step.kind == kind)
+        return [each for each in own if parent in (None, self._parent(each))]
+
+    def _root_of(self, channel: str) -> str:
+        return self._root_of(self._steps[channel].parent) if channel in self._steps else channel
+
+    def _streams(self, recorded: Recorded) -> bool:
+        df = self._inputs.get(self._root_of(self._parent(recorded)))
+        return df is not None and bool(df.isStreaming)
+
+    def _outputs(self) -> list[Recorded]:
+        """Without the logs that are read."""
+        fed = {*self._inputs, *self._steps, *map(self._parent, self._of("source"))}
+        return [*self._of("sink"), *(e for e in self._of("log") if self._parent(e) in fed)]
+
+    def check(self, sinks: bool) -> None:
+        for name in self._recording.roots:
+            check_type(name, self.types[name])
+            if name in self._inputs:
+                continue
+            instead = f"Give inputs={{{name!r}: df}}"
+            if not (self._of("source", name) or self._of("log", name)):
+                raise InvalidArgument(f"Channel {name!r} has no source and no log. {instead}.")
+            for each in self._of("source", name):
+                if not ends(_url_of(each, instead)):
+                    remedy = (
+                        f"{instead}, from spark.readStream; or follow=false, if it has that option"
+                    )
+                    refuse(each.step.name, "it does not end", remedy)
+        for name, table in self._recording.tables.items():
+            if (url := table._source_url()) is not None and not ends(url):
+                remedy = "Give it follow=false, or make it of a file or a data frame"
+                refuse(name, "the table's source does not end", remedy)
+        for each in filter(self._streams, self._of("table")):
+            refuse(each.step.name, "a stream changes the table", "Give its channel a batch")
+        for each in self._outputs() if sinks else ():
+            if self._streams(each):
+                remedy = f"Leave out sinks=True, and use frames[{self._parent(each)!r}].writeStream"
+                refuse(each.step.name, "its input is a stream", remedy)
+            if each.step.log is None and _url_of(each, "Leave out sinks=True").path == "-":
+                refuse(each.step.name, "a task has no standard output", "Give it a file")
+
+    def add_outputs(self, sinks: Sinks) -> None:
+        for each in self._outputs():
+            name, parent = each.step.name, self._parent(each)
+            if why := sinks.add(
+                name, parent, self.types[parent], each.step.log or _url_of(each, "")
+            ):
+                self.serial.note(name, why)
+
+    def frames(self, spark: SparkSession, given: dict[str, Rows], sinks: Sinks) -> Frames:
+        # First: Spark forgets the filters' broadcasts when it pickles a function.
+        found = shipped({}, spark)
+        lost, readers = losses.accumulator(spark), dict[str, Sources | StoredLog]()
+        inputs: dict[str, Callable[[bool], Rows]] = {}
+        for name in self._recording.roots:
+            if name in given:
+                inputs[name] = partial(_same, given[name])
+            else:
+                readers[name] = self._reader(spark, name, lost)
+                inputs[name] = readers[name].rows
+
+        whole = {*map(self._parent, [*self._outputs(), *self._of("table")])}
+        for_outputs = inputs | {
+            name: partial(each.rows, demand=demand_of(name, self.types[name], self._steps, whole))
+            for name, each in readers.items()
+            if isinstance(each, Sources)
+        }
+
+        def planned() -> Plan:
+            own = (
+                spark.sparkContext.broadcast(pins) if pins and not is_remote(spark) else dict(pins)
+            )
+            return Plan(inputs, self._steps, Shipped(own, found.broadcasts if found else ()), lost)
+
+        pins = {name: table_rows(table, lost) for name, table in self._recording.tables.items()}
+        for each in self._of("table"):
+            pins |= self._table(each, planned().over(for_outputs).rows(self._parent(each)))
+        plan = planned()
+
+        def failures(name: str) -> DataFrame:
+            name = self._above.get(name, name)
+            reader = readers.get(name)
+            return reader.failures() if isinstance(reader, Sources) else plan.failures(name)
+
+        frames = Frames([*self.types], lambda name: plan.frame(self._above.get(name, name)))
+        frames.errors, frames.written, frames._lost = _Lazy([*self.types], failures), {}, lost
+        frames.serial = self.serial
+        frames.written = sinks.write(plan.over(for_outputs), lost)
+        return frames
+
+    def _reader(self, spark: SparkSession, name: str, lost: Any) -> Sources | StoredLog:
+        if sources := self._of("source", name):
+            urls = {each.step.name: _url_of(each, "") for each in sources}
+            return Sources(spark, name, self.types[name], urls, lost, self.serial)
+        spec = self._of("log", name)[0].step.log
+        assert spec is not None
+        return StoredLog(spark, name, self.types[name], spec)
+
+    def _table(self, recorded: Recorded, rows: Rows) -> dict[str, Pin]:
+        """What to broadcast of a channel's table: nothing, if its readers join it."""
+        name, envelope = recorded.step.name, recorded.step.envelope
+        assert envelope is not None and envelope.table is not None
+        keeper = Link(name, envelope, self._key)
+        keys = {
+            own: step.link.is_blind and keys_in(getattr(step.filter, "function", step.filter), name)
+            for own, step in self._steps.items()
+            if any(each.name == name for each in step.link.envelope.tables)
+        }
+        if envelope.table.time or not all(keys.values()):
+            return {name: tables.pin_of(keeper, tables.collected(rows.df))}
+        df = rows.df.persist()  # the steps above run once
+        try:
+            if tables.size_of(df, names_of(rows.type)) <= envelope.table.max_bytes:
+                return {name: tables.pin_of(keeper, tables.collected(df))}
+            (sample,) = filter(len, tables.collected(df.limit(1)))
+        finally:
+            df.unpersist()
+        last = tables.last_rows(df, keeper, sample)
+        for own, sources in keys.items():
+            lookups = *self._steps[own].lookups, tables.Lookup(keeper, sources or (), sample, last)
+            self._steps[own] = replace(self._steps[own], lookups=lookups)
+        return {}
+
+
+def _same(rows: Rows, ordered: bool) -> Rows:
+    return rows
+
+
+def _url_of(recorded: Recorded, remedy: str) -> Url:
+    spec = recorded.step.connector
+    if recorded.connector is None or spec is None or not spec.settings:
+        refuse(recorded.step.name, "it is an object, not a URL", remedy)
+    return recorded.connector.url
