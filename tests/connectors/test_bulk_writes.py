@@ -95,3 +95,19 @@ def test_a_folder_that_cannot_be_published_is_restored(tmp_path):
         with pytest.raises(ConnectorFailed, match="all machines share"):
             load.publish(parts)
     assert {e.name: e.read_text() for e in tmp_path.iterdir()} == {"part-00000001.jsonl": "old"}
+
+
+@pytest.mark.parametrize("name", ["part-00000-c000.snappy.parquet", "day=1/part-1.jsonl"])
+def test_data_that_stays_in_a_folder_is_reported(tmp_path, caplog, name):
+    def open(**options):
+        with closing(FolderLoad.of(FileSink(Url.parse(tmp_path, **options)), CONTEXT)) as load:
+            load.open()
+
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).write_text("old")
+    with pytest.raises(ConnectorFailed, match="would leave"):
+        open(mode="overwrite")
+    open(partition_by="day", mode="append")
+    assert not caplog.text
+    open(partition_by="day")
+    assert "adds all its rows" in caplog.text and (tmp_path / name).read_text() == "old"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
@@ -22,6 +23,8 @@ from activebroker.io.files.sink import ROLL_BYTES, FileSink, rolling
 from activebroker.io.files.staged import Staged
 from activebroker.io.files.storage import STAGING
 from activebroker.io.url import FILE
+
+log = logging.getLogger(__name__)
 
 INCOMPLETE = "_INCOMPLETE"  # exists while files are renamed, and lists them
 
@@ -63,7 +66,22 @@ class FolderLoad(Load):
             if isinstance(self.tree, LocalTree) and not (self.fields or was_divided):
                 path = self.tree.path / f"part{self.options.suffix}"
                 self._numbered = Staged(path, rolling(self.options), self.context)
-                self._numbered.check_new()
+                own = {each.name for each in self._numbered.check_new().values()}
+                names = [each for each in names if each not in own]
+            if others := [each for each in names if each.startswith("part-") or "=" in each]:
+                self._check_beside(self.tree.name + min(others))
+
+    def _check_beside(self, name: str) -> None:
+        """Refuse to overwrite a folder in which the data `name` stays, and warn of adding to it."""
+        if self.options.mode == "overwrite":
+            raise ConnectorFailed(
+                f"mode=overwrite would leave {name} beside the new files, since it only replaces "
+                "a sink's numbered files. Empty the folder, or use another.",
+                cause="exists",
+                path=name,
+            )
+        if self.options.mode != "append":
+            log.warning("%r exists, and this run adds all its rows to that folder", name)
 
     def stage(
         self, batches: Iterable[Batch], schema: pa.Schema | None, refuse: Refuse

@@ -21,7 +21,7 @@ class LocalTree:
         self.path, self.name = path, f"{shown(path)}/"
 
     def names(self) -> list[str]:
-        """The files at the top."""
+        """The files and folders at the top."""
         return [each.name for each in entries(self.path)]
 
     def put(self, key: str, content: IO[bytes]) -> None:
@@ -53,8 +53,9 @@ class BucketTree:
 
     def names(self) -> list[str]:
         with self._bucket.requesting(self._prefix):
-            found = self._store.list_with_delimiter(self._prefix or None)["objects"]
-        return [each["path"].removeprefix(self._prefix) for each in found]
+            found = self._store.list_with_delimiter(self._prefix or None)
+        paths = [each["path"] for each in found["objects"]] + found["common_prefixes"]
+        return [each.removeprefix(self._prefix) for each in paths]
 
     def put(self, key: str, content: IO[bytes]) -> None:
         from activebroker.io.objects.sink import upload  # another extra

@@ -103,8 +103,7 @@ class Groups:
                 world.run_for(SETTLED)
                 calm()
                 if self._fill(lasting, hosts):  # a planted failure has waited for this delivery
-                    world.run_for(SETTLED)
-                    calm()
+                    before = None
                 status = self._status()
             self._check(lasting, status)
             calm()

@@ -48,7 +48,7 @@ _NUMBERED: dict[int, Any] = {
 }
 _NAMES = {number: (each.__module__, each.__qualname__) for number, each in _NUMBERED.items()}
 _PICKLE = pickle.PROTO + bytes([5]) + pickle.FRAME
-_NEW = "or give the query a new checkpointLocation, with which it starts without state"
+_NEW = "or give the query a new checkpointLocation and a new output, to start without state"
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -98,8 +98,8 @@ def read_state(state: bytes, filter: str, layout: str = "") -> tuple[Snapshots, 
     # Its second line, with the names of several folds, is not in every stored layout.
     if stored.layout not in (layout, layout.partition("\n")[0]):
         raise PayloadRefused(
-            f"{what} is of a filter with other windows, aggregates, steps, keys, time, buckets or "
-            f"Watermark. Change that back, {_NEW}.",
+            f"{what} is of a filter with other windows, aggregates, steps, keys, time, buckets, "
+            f"join interval or Watermark. Change that back, {_NEW}.",
             cause="other-layout",
         )
     if stored.python != PYTHON_VERSION:

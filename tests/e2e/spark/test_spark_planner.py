@@ -193,7 +193,7 @@ def test_a_query_keeps_its_number_of_buckets(spark, tmp_path):
     steps, rows = alone(Thirds), sales(0)
     found = in_a_query(spark, tmp_path, steps, "out", [{"sales": rows}], buckets=40)
     same(found, run_pipeline(steps, {"sales": rows})["out"].contents)
-    with pytest.raises(Exception, match="buckets or"):
+    with pytest.raises(Exception, match="buckets, join"):
         in_a_query(spark, tmp_path, steps, "out", [{"sales": END}])
 
 
