@@ -114,12 +114,13 @@ class Groups:
 
     def _fill(self, groups: list[Group], hosts: list[Host]) -> bool:
         """Give a member to each group that has none. Returns whether there was such a group."""
-        before = len(self._members)
+        has_filled = False
         for group in groups:
             members = (e for e in group.members if e.machine not in self._manual)
             if not any(e.lives and not e.ended and e.host in hosts for e in members):
                 self._join(hosts[0], group, 0)
-        return len(self._members) > before
+                has_filled = True
+        return has_filled
 
     def _status(self) -> Status:
         answers: list[Status] = []
