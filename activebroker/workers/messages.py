@@ -91,6 +91,7 @@ class Reply(Struct, tag=True, omit_defaults=True):
     divisible: bool = False
     usage: tuple[Number, Number, Number, Number] = (0, 0, 0, 0)  # of the state
     shared: bytes | None = None
+    above: bytes | None = None
     view: bytes | None = None
     migrated: tuple[Number, Number, bool] = (0, 0, False)
 

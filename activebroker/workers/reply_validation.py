@@ -75,7 +75,7 @@ class ReplyValidator:
         """Raises ProtocolError, and LimitExceeded for more than `output` bytes of events."""
         self._allowed, self._made = output, 0
         if isinstance(reply, Reply):
-            return Outcome(self._answers(job, reply), reply.shared)
+            return Outcome(self._answers(job, reply), reply.shared, reply.above)
         if not isinstance(work := job.work, RunStage):
             raise ProtocolError("events that were not asked for")
         result = RunResult(keys=reply.keys, column_events=reply.column_events)

@@ -391,7 +391,7 @@ class _Lane:
         return Forwarded(0.0, pieces, result.keys, result.column_events)
 
     def _reply(self, outcome: Outcome) -> Reply:
-        reply = Reply(shared=outcome.shared)
+        reply = Reply(shared=outcome.shared, above=outcome.above)
         for answer in outcome.answers:
             match answer:
                 case WorkDone(_, result):

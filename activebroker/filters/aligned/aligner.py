@@ -87,7 +87,7 @@ class Aligner:
         self._waiting, self._later = rooms
         self._bound: Place | None = None  # cached
         self.clocks: ClockCheck | None = None
-        self._above: dict[str, Time] = {}  # the output watermarks of steps above, by prefix
+        self.above: dict[str, Time] = {}  # the output watermarks of steps above, by prefix
 
     # -- input -----------------------------------------------------------------------------------
 
@@ -141,8 +141,8 @@ class Aligner:
     def set_above(self, times: dict[str, Time], may_rewind: bool) -> bool:
         """Take the output watermarks of the steps above. Returns whether one that was set back has
         set the common watermark back, too."""
-        is_back = any(times.get(prefix, time) < time for prefix, time in self._above.items())
-        self._above, self._bound, merge = times, None, self.merge
+        is_back = any(times.get(prefix, time) < time for prefix, time in self.above.items())
+        self.above, self._bound, merge = times, None, self.merge
         if not (is_back and may_rewind) or merge.watermark is None:
             return False
         if is_beyond := self._scale.first < self.bound[0] < merge.watermark:
@@ -337,8 +337,8 @@ class Aligner:
         """After `release`: advance the watermark as far as is possible, and return it."""
         merge = self.merge
         self._complete_advance()
-        if not self.has_more(closing) and (merge.newest is not None or self._above):
-            time = min(self.bound[0], max((self.latest, *self._above.values())))
+        if not self.has_more(closing) and (merge.newest is not None or self.above):
+            time = min(self.bound[0], max((self.latest, *self.above.values())))
             merge.watermark = later(merge.watermark, time if time > self._scale.first else None)
         if merge.early and merge.watermark is not None and merge.watermark > merge.early[0]:
             merge.early = msgspec.UNSET
@@ -437,7 +437,7 @@ class Aligner:
     def succeed(self, old: Aligner, revise: Callable[[Run], Run] | None = None) -> None:
         """Continue where the aligner of the version before is."""
         self.merge = decoding.decode(msgspec.msgpack.encode(old.merge), type=Merge)
-        self._above = old._above
+        self.above = old.above
         self.parked = list(map(revise, old.parked) if revise else old.parked)
         self._waiting.copy(old._waiting, revise)
         self._later.copy(old._later, revise)
@@ -452,7 +452,7 @@ class Aligner:
         merge.newest = None if merge.newest is None else min(merge.newest, newest)
         merge.floor = None if merge.floor is None else min(merge.floor, time)
         merge.early = merge.guard = msgspec.UNSET
-        self._above = {}
+        self.above = {}
         late: list[Run] = []
 
         def in_time(run: Run) -> Run | None:
@@ -585,7 +585,7 @@ class Aligner:
     def _earliest(self, name: str) -> Time:
         """The time from which a supplier's next events are in order."""
         time = self._watermark(self.merge.suppliers[name], self._lateness_of(name))
-        for prefix, above in self._above.items():
+        for prefix, above in self.above.items():
             time = max(time, above) if name.startswith(prefix) else time
         return time
 

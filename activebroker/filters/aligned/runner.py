@@ -541,6 +541,18 @@ class AlignedRunner(FilterRunner):
             lane.aligner.restore(stored.aligner)
             lane.consumer.restore(stored.consumer)
 
+    def save_above(self) -> bytes:
+        """The watermarks of the steps above. A snapshot lacks them, since a new place asks again.
+        A new worker needs them at once, to release the same events in each job that it repeats."""
+        lanes = {name: e.aligner.above for name, e in self._lanes.items() if e.aligner.above}
+        return msgspec.msgpack.encode((self._version_above, self._above, lanes))
+
+    def restore_above(self, saved: bytes) -> None:
+        kind = tuple[int, dict[str, Time], dict[str, dict[str, Time]]]
+        self._version_above, self._above, lanes = decoding.decode(saved, type=kind)
+        for name in lanes.keys() & self._lanes.keys():
+            self._lanes[name].aligner.set_above(lanes[name], may_rewind=False)
+
     def note_unwanted(self, versions: Mapping[str, tuple[Envelope, Envelope]]) -> None:
         """After a change, find the waiting events whose results it may cost. `versions` are the
         envelopes that select each parent's events, before and after."""

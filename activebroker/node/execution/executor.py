@@ -313,6 +313,10 @@ class Executor:
         _, failed = self._during(lambda: self._attempt(lambda: replicas.restore(saved)))
         return self._state_failed(failed)
 
+    @property
+    def aligned(self) -> AlignedRunner | None:
+        return self._runner if isinstance(self._runner, AlignedRunner) else None
+
     def _during(self, action: Callable[[], T]) -> T:
         token = SCRATCH.set(self._store.scratch)
         try:

@@ -42,11 +42,13 @@ class Job(Struct):
     saves_shared: bool = False
     first_block: int = 0  # of a stage that is loaded: the number of its next block
     output: float = Watch.output
+    above: bytes | None = None  # to restore the watermarks of the steps above from
 
 
 class Outcome(Struct):
     answers: list[Answer]
     shared: bytes | None = None  # None also if they cannot be pickled
+    above: bytes | None = None  # with a snapshot: see `AlignedRunner.save_above`
 
 
 class Marks(Watch):
@@ -172,8 +174,12 @@ class Residents:
         executor = self.executors[work.stage]
         failed = [] if job.shared is None else executor.restore_shared(job.shared)
         answers = [*failed, *executor.carry_out(work)]
-        saves = job.saves_shared and isinstance(work, SnapshotStage)
-        return Outcome(answers, executor.save_shared() if saves else None)
+        if (aligned := executor.aligned) is not None and job.above is not None:
+            aligned.restore_above(job.above)
+        if not isinstance(work, SnapshotStage):
+            return Outcome(answers)
+        shared = executor.save_shared() if job.saves_shared else None
+        return Outcome(answers, shared, None if aligned is None else aligned.save_above())
 
 
 def _located(failure: Failure) -> Failure:

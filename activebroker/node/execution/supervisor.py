@@ -410,7 +410,8 @@ class Supervisor:
         self._saves = not failures
         if self._saves:
             if (not shares or outcome.shared is not None) and self.spec.successor is None:
-                restore = Job(RestoreStage(work.stage, answer.state), shared=outcome.shared)
+                state = RestoreStage(work.stage, answer.state)
+                restore = Job(state, shared=outcome.shared, above=outcome.above)
                 self._history, self._bytes, self._forgot = [(restore, None)], 0, False
                 self._first, self._shared_bytes = self.spec, len(outcome.shared or b"")
             self._keep(answer.state, answer.blocks)
