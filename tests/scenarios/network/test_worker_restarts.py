@@ -1,6 +1,5 @@
 """A worker that takes over from a dead one repeats no result."""
 
-import pytest
 from scene_for_tests import Scene
 
 from activebroker.filters import FilterSpec, analyse, pack
@@ -10,8 +9,7 @@ from activebroker.simulation.model.filters import ITEM, KEY
 from activebroker.windows import Aggregate, Count, Tumbling
 
 
-@pytest.mark.parametrize("death", [3, 11, 13])
-def test_a_new_worker_has_the_watermark_of_the_step_above(death):
+def test_a_new_worker_has_the_watermark_of_the_step_above():
     scene, type = Scene(dying=1e-9), ITEM
     early = Aggregate(Tumbling(10), time="n", emit_every=1, c=Count())
     each_result = Pattern(time="end", lateness=5).begin("first", lambda result: result.c > 0)
@@ -22,13 +20,17 @@ def test_a_new_worker_has_the_watermark_of_the_step_above(death):
         scene.ask("west", Derive(parent, name, envelope, place, "west"))
     source, batches = scene.supplier("east", "A"), scene.subscribe("west", "z").intake.batches
     ((supervisor, _),) = scene.host("atlanta").workers.supervisors.values()
-    for n in range(32):
+    snapshot = supervisor._snapshot
+
+    def die_first(work):
+        if source.published % 5 == 0:
+            supervisor._leave()
+        return snapshot(work)
+
+    supervisor._snapshot = die_first
+    for _ in range(32):
         source.publish(0)
         scene.net.run_for(0.1)
-        if n == death - 1:
-            supervisor._save()
-        if n == death:
-            supervisor._leave()
-    scene.net.run_for(0.5)
+    scene.net.run_for(3)
     counts = [each.first.c for batch in batches for each in batch.contents()]
     assert counts[:30] == [*range(1, 11)] * 3
