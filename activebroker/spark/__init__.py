@@ -11,9 +11,9 @@ from activebroker.core.imports import lazy_exports
 if TYPE_CHECKING:
     from activebroker.spark.dataframe.lifted import Vector
     from activebroker.spark.dataframe.transpile import transpile_udfs
-    from activebroker.spark.dataframe.udf import udf
     from activebroker.spark.pipeline.apply import apply
     from activebroker.spark.pipeline.each import apply_each
+    from activebroker.spark.pipeline.udf import udf
     from activebroker.spark.pipeline_job import Frames, run
     from activebroker.spark_engine.jobs.place import SparkPlace
     from activebroker.spark_engine.jobs.runner import SparkRunner
@@ -25,7 +25,7 @@ else:
         {
             "pipeline.apply": "apply",
             "dataframe.transpile": "transpile_udfs",
-            "dataframe.udf": "udf",
+            "pipeline.udf": "udf",
             ".spark_engine.jobs.place": "SparkPlace",
             ".spark_engine.jobs.runner": "SparkRunner",
             ".spark_engine.jvm.java": "java_home",

@@ -1,13 +1,11 @@
-"""A filter over the rows of a DataFrame's partition, as it travels to the executors."""
+"""The filter of `apply` or `udf` as it travels to the executors, and the rows that it loses."""
 
 from __future__ import annotations
 
 import logging
 import os
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
 from itertools import pairwise
 from typing import Any
 from uuid import UUID, uuid4
@@ -15,31 +13,23 @@ from uuid import UUID, uuid4
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
-from msgspec import structs
 
 from activebroker.core.errors import (
     ActiveBrokerError,
     EventRefused,
     FilterStopped,
     InvalidArgument,
-    InvalidFilter,
     error_line,
     shortened,
 )
-from activebroker.events import Batch, EventType, from_table
-from activebroker.events.columns.kinds import Origin
+from activebroker.events import Batch, EventType
 from activebroker.events.columns.piecewise import piecewise
 from activebroker.filters import (
     Envelope,
     Failure,
-    FilterRunner,
-    Payload,
     RunResult,
-    make_runner,
-    unpack,
 )
 from activebroker.filters.runners.fast_paths import sketch_of
-from activebroker.spark.dataframe.broadcast import kept_in_worker
 from activebroker.spark.dataframe.conversions import (
     Converted,
     change_refused,
@@ -47,8 +37,7 @@ from activebroker.spark.dataframe.conversions import (
     would_change,
 )
 from activebroker.spark.dataframe.frame import SKIP, Path, is_missing, literal, missing_in, refusal
-from activebroker.spark_engine.jobs.columns import readable, reshape
-from predicate_extract.algebra import projection
+from activebroker.spark_engine.jobs.columns import reshape
 
 log = logging.getLogger(__name__)
 
@@ -95,48 +84,6 @@ class Task:
             if count := int(lost.to_numpy().sum()):
                 self.lose(count, why)
             yield kept
-
-    def mask(self, batches: Iterator[tuple[pa.Array, ...]]) -> Iterator[pa.Array]:
-        """Tell for each row whether the filter forwards it. The first array of a batch names the
-        rows' streams."""
-        streams = Streams(self)
-        for suppliers, *columns in batches:
-            table = pa.RecordBatch.from_arrays(columns, names=self.names)
-            kept = np.zeros(len(suppliers), np.bool_)
-            for stream, start, stop in runs(suppliers):
-                streams.enter(stream)
-                kept[start + streams.kept(table.slice(start, stop - start))] = True
-            yield pa.array(kept)
-        streams._runner.close()
-
-    def structs(
-        self, batches: Iterator[tuple[pa.Array, ...]], result: pa.Schema
-    ) -> Iterator[pa.Array]:
-        """What a map makes of each row; null where it makes nothing. The batches are as for
-        `mask`."""
-        streams, numbered = Streams(self), result.insert(0, pa.field("$seq", pa.int64()))
-        for _, *columns in batches:
-            numbers, rows = streams.acceptable(pa.RecordBatch.from_arrays(columns, self.names))
-            first, places = streams.seq, np.full(len(columns[0]), -1)
-            made = pa.Table.from_batches(streams.shaped(streams.run(rows), numbered), numbered)
-            places[numbers[made.column(0).to_numpy() - first]] = np.arange(len(made))
-            fields = [each.combine_chunks() for each in made.columns[1:]]
-            whole = pa.StructArray.from_arrays(fields, fields=list(result))
-            yield whole.take(pa.array(places, mask=places < 0))
-        streams._runner.close()
-
-    def forwarded(
-        self, batches: Iterator[pa.RecordBatch], result: pa.Schema
-    ) -> Iterator[pa.RecordBatch]:
-        """What the filter forwards, as columns of `result`. The first column names the streams."""
-        streams = Streams(self)
-        for batch in batches:
-            content = batch.remove_column(0)
-            for stream, start, stop in runs(batch.column(0)):
-                yield from streams.shaped(streams.enter(stream), result)
-                rows = content.slice(start, stop - start)
-                yield from streams.shaped(streams.run(streams.acceptable(rows)[1]), result)
-        yield from streams.shaped(streams.end(), result)
 
 
 class Reporter:
@@ -200,108 +147,6 @@ class Reporter:
             why = first.error.removesuffix(".")
             self._task.lose(result.late, f"{why}, on row {first.seq}: {first.content}")
         return result
-
-
-class Streams(Reporter):
-    """The streams of a partition, one after the other; or one of all (`shared`)."""
-
-    def __init__(self, task: Task) -> None:
-        payload = unpack(task.envelope, KEY)
-        super().__init__(task, payload.input.project(projection.of(zip(task.names))))
-        self._runner = self._make_runner(payload)
-        self._stream: str | None = None
-        self._paused: dict[str | None, int] = {}  # the next `seq` of the others, if they are shared
-
-    def _make_runner(self, payload: Payload) -> FilterRunner:
-        envelope = self._task.envelope
-        if envelope.batches is not None:
-            return _batch_runner(envelope, self._task.id, self._task.skip)
-        if envelope.calls is not None:
-            return make_runner(payload, structs.replace(envelope, on_error="skip"), "DataFrame")
-        return FilterRunner(
-            payload,
-            channel="DataFrame",
-            name=envelope.name,
-            shared=envelope.shared,
-            stop_on_error=False,
-            reads=envelope.reads,
-        )
-
-    def enter(self, stream: str | None) -> RunResult:
-        """The rows that come are of this stream; another one has ended."""
-        if stream == self._stream:
-            return RunResult()
-        if self._task.envelope.shared:
-            self._paused[self._stream] = self.seq
-            self._stream, self.seq = stream, self._paused.get(stream, 0)
-            return RunResult()
-        ended, self._stream, self.seq = self._supplier, stream, 0
-        return self.told(self._runner.run([ended]))
-
-    def run(self, rows: pa.RecordBatch) -> RunResult:
-        """Run the filter over the next rows."""
-        first, self.seq = self.seq, self.seq + rows.num_rows
-        batches = from_table(
-            self._type, rows, "DataFrame", self._supplier, first, time.time_ns(), Origin.PYTHON
-        )
-        return self.told(self._runner.run(batches))
-
-    def run_values(self, values: Sequence[Any]) -> RunResult:
-        """Run the filter over one row, as Spark gives it to a function that is not vectorized."""
-        fields = zip(self._type.schema, values, strict=True)
-        try:
-            row = [
-                pa.array([_converted(value, field.type)], readable(field.type))
-                for field, value in fields
-            ]
-        except pa.ArrowException as error:
-            raise alone(EventRefused(f"DataFrame, row {self.seq}: {error}")) from None
-        return self.run(self.acceptable(pa.RecordBatch.from_arrays(row, self._task.names))[1])
-
-    def kept(self, rows: pa.RecordBatch) -> npt.NDArray[np.int64]:
-        """Which of the next rows the filter forwards, as they are."""
-        numbers, rows = self.acceptable(rows)
-        first = self.seq
-        seqs = [batch.seqs - first for batch in self.run(rows).batches]
-        found = np.concatenate(seqs) if seqs else np.empty(0, np.int64)
-        if len(found) > 1 and (np.diff(found) <= 0).any():
-            raise InvalidFilter(
-                f"Filter {self._task.envelope.name} forwards an event twice, or out of order, "
-                "which its code does not show. Forward by super().enqueue(event) in enqueue only."
-            )
-        return numbers[found]
-
-    def end(self) -> RunResult:
-        """No rows come any more."""
-        return self.told(self._runner.end_all())
-
-    @property
-    def _supplier(self) -> str:
-        return self._stream or ""
-
-
-@kept_in_worker(4)
-def _batch_runner(envelope: Envelope, task: UUID, skip: bool) -> FilterRunner:
-    """A worker process keeps a model for its later partitions and micro-batches."""
-    own = structs.replace(envelope, on_error="skip" if skip else "stop")
-    return make_runner(unpack(envelope, KEY), own, "DataFrame")
-
-
-def _converted(value: Any, type: pa.DataType) -> Any:
-    """Spark gives a struct as a `Row`, a map as a dict, and a timestamp in local time."""
-    if isinstance(value, datetime) and pa.types.is_timestamp(type) and type.tz:
-        return value.astimezone()
-    if isinstance(value, tuple) and pa.types.is_struct(type):
-        given = (
-            value.asDict()
-            if hasattr(value, "asDict")
-            else dict(zip(type.names, value, strict=True))
-        )
-        return {each.name: _converted(given.get(each.name), each.type) for each in type}
-    if isinstance(value, list | dict) and pa.types.is_list(type):
-        items = value.items() if isinstance(value, dict) else value
-        return [_converted(each, type.value_type) for each in items]
-    return value
 
 
 def skips(on_error: str) -> bool:

@@ -50,11 +50,11 @@ from activebroker.spark.dataframe.lifted import CHANGED_VARIANT, changing, lower
 from activebroker.spark.dataframe.native_transforms import is_file_scan, transformed
 from activebroker.spark.dataframe.streams import KEY, Task, skips
 from activebroker.spark.pipeline import one_step
+from activebroker.spark.pipeline.applied_chain import mask
 from activebroker.spark.pipeline.division import Setting
 from activebroker.spark.pipeline.inputs import Rows, with_name
 from activebroker.spark.pipeline.rows import SEQ
 from activebroker.spark.pipeline.shuffle import time_in_sql
-from activebroker.spark_engine.jobs.columns import arrow_of
 from activebroker.spark_engine.jobs.executors import check
 from activebroker.spark_engine.jvm.session import require_extra
 from activebroker.spark_engine.jvm.versions import column_udf
@@ -240,8 +240,7 @@ def applied(
             result = _result(df, spec, type)
             made, rest = transformed(df, task, schema, output.schema, result)
             if rest is not None and hand_over is None:
-                check(df.sparkSession)
-                return made.union(_mapped(rest, task, None, result))
+                return made.union(one_step.by_partition(rest, task, (type, output), None, result))
             if rest is not None and hand_over is not None:
                 hand_over(rest)
             return made
@@ -263,7 +262,8 @@ def applied(
         )
     if selects:
         return _masked(df, task, stream)
-    return _as_given(_mapped(df, task, stream, _result(df, spec, type)), frame, spec, type)
+    made = one_step.by_partition(df, task, (type, output), stream, _result(df, spec, type))
+    return _as_given(made, frame, spec, type)
 
 
 def _unchanging(df: DataFrame, frame: Frame, spec: FilterSpec, task: Task) -> DataFrame:
@@ -363,8 +363,8 @@ def _masked(df: DataFrame, task: Task, stream: Column | None) -> DataFrame:
         # a condition makes rows of them.
         df = df.filter(IN_PLACE)
     # Else Spark would move it below a join or a sort, where it gets other rows, in another order.
-    mask = column_udf("mask", with_tables(task.tables, task.mask)).asNondeterministic()
-    return df.filter(mask(named(stream), *contents(df, task.names)))
+    kept = column_udf("mask", with_tables(task.tables, partial(mask, task))).asNondeterministic()
+    return df.filter(kept(named(stream), *contents(df, task.names)))
 
 
 def _result(df: DataFrame, spec: FilterSpec, type: EventType) -> StructType:
@@ -375,9 +375,3 @@ def _result(df: DataFrame, spec: FilterSpec, type: EventType) -> StructType:
             "fields. Dicts are converted to it."
         )
     return forwarded(df, type.schema.names, None if spec.output is None else output.cls)
-
-
-def _mapped(df: DataFrame, task: Task, stream: Column | None, result: StructType) -> DataFrame:
-    """What the filter forwards."""
-    run = with_tables(task.tables, partial(task.forwarded, result=pa.schema(arrow_of(result))))
-    return df.select(named(stream), *contents(df, task.names)).mapInArrow(run, result)

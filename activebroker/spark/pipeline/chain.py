@@ -148,7 +148,7 @@ class ChainRun:
         self._failures: list[dict[str, Any]] = []
         self.counts = Counter[str]()  # stored: of each supplier's rows, and see `Feeder`
         self.runners = [self._runner(each) for each in chain.links]
-        inputs = list(inputs_of(payload_of(chain.reader)).values())
+        inputs = list(inputs_of(self._payload(chain.reader)).values())
         self._readers = [
             Reader(chain.source, type, names, chain.ours, self._fail, f"{n}:" * (len(inputs) > 1))
             for n, (type, names) in enumerate(zip(inputs, chain.names, strict=True))
@@ -158,7 +158,7 @@ class ChainRun:
         if chain.links and (division := chain.links[0].division) is not None:
             self._feeder = self._feeder_of(division)
         self._name = chain.links[-1].name if chain.links else chain.source
-        output = payload_of(chain.links[-1]).output if chain.links else inputs[0]
+        output = self._payload(chain.links[-1]).output if chain.links else inputs[0]
         self._writer = Writer(self._name, output, chain.schema, chain.is_read)
         if (target := chain.target) is not None:
             wanted = target.wanted and interest_in(target.wanted, target.link.envelope.input)
@@ -210,6 +210,9 @@ class ChainRun:
             self._chain.lost.add({name: (n, self._first[name]) for name, n in self._lost.items()})
         for name, count in self._lost.items() if self._chain.lost is None else ():
             log.warning("%r has lost %d rows, the first by %s", name, count, self._first[name])
+
+    def _payload(self, link: Link) -> Payload:
+        return payload_of(link)
 
     def _runner(self, link: Link) -> FilterRunner:
         make = _new_runner if link.envelope.batches is None else _model_runner

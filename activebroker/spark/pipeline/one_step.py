@@ -1,4 +1,4 @@
-"""The keyed filter, window or pattern of `apply`, as a pipeline of one step.
+"""The filter of `apply`, as a pipeline of one step.
 
 Its queries have stored their states by Spark's hash of the key, with layouts of their own, and with
 a "=" before the name of each supplier that is not null. All that must stay.
@@ -7,27 +7,24 @@ a "=" before the name of each supplier that is not null. All that must stay.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field, replace
-from time import time_ns
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
 import pyarrow as pa
-from msgspec import structs
 
 from activebroker.core.combinations import Feature, check
-from activebroker.core.errors import EventRefused, InvalidArgument, InvalidFilter
-from activebroker.events import Batch, EventType
+from activebroker.core.errors import InvalidArgument, InvalidFilter
+from activebroker.events import EventType
 from activebroker.events.paths import path_of
-from activebroker.filters import Envelope, Failure, FilterRunner, FilterSpec, RunResult
+from activebroker.filters import Envelope, FilterSpec
 from activebroker.filters.event_time.operator import key_function_of
 from activebroker.filters.key_selector import holds_json
 from activebroker.filters.keyed import watermark_of
-from activebroker.spark.dataframe.frame import SKIP, field_column, spark_type
-from activebroker.spark.dataframe.streams import KEY, Reporter, Task, alone
+from activebroker.spark.dataframe.frame import field_column, spark_type
+from activebroker.spark.dataframe.streams import KEY, Task
+from activebroker.spark.pipeline.applied_chain import AppliedChain, link_of
 from activebroker.spark.pipeline.assembly import Assembly
-from activebroker.spark.pipeline.chain import Chain, ChainRun, Link, payload_of, runner_of
+from activebroker.spark.pipeline.chain import Chain, Link
 from activebroker.spark.pipeline.division import (
     JUMPS,
     NEW_QUERY,
@@ -36,20 +33,13 @@ from activebroker.spark.pipeline.division import (
     by_keys,
     narrowed,
 )
-from activebroker.spark.pipeline.feeder import Feeder
 from activebroker.spark.pipeline.inputs import Pending, Rows, numbered, with_name
 from activebroker.spark.pipeline.rows import (
     BUCKET,
     ORDER,
-    SEQ,
     SUPPLIER,
-    TIE,
-    TIME,
-    groups,
-    with_column,
 )
 from activebroker.spark.pipeline.serial import Serial
-from activebroker.spark.pipeline.stamps import NUMBER
 from activebroker.spark.pipeline.steps import Step, check_order
 from activebroker.spark_engine.jobs.columns import arrow_of
 from predicate_extract import Predicate
@@ -88,6 +78,21 @@ def division_of(spec: FilterSpec, envelope: Envelope, setting: Setting, numbers:
     return made.undivided(JUMPS) if jumps and (setting.streams or made.stamps) else made
 
 
+def by_partition(
+    df: DataFrame,
+    task: Task,
+    types: tuple[EventType, EventType],
+    stream: Column | None,
+    result: StructType,
+) -> DataFrame:
+    """What a filter without a key forwards. Each of its streams is in one partition, in order."""
+    df = df.drop(SUPPLIER) if stream is None else df.withColumn(SUPPLIER, stream)
+    rows = Rows("DataFrame", df, types[0], conditions=(None, []))
+    step = Step(link_of(task), "", None, *types, frozenset(task.names), False)
+    schema = pa.schema(arrow_of(result))
+    return _Assembly(task).run(Pending(rows, (step,)), (), schema, result=result)
+
+
 def results(
     rows: Rows,
     task: Task,
@@ -98,7 +103,7 @@ def results(
     order: list[Column],
     result: StructType,
 ) -> DataFrame:
-    """What the filter forwards. `stream` tells the suppliers apart."""
+    """What a keyed filter, a window or a pattern forwards. `stream` tells the suppliers apart."""
     from pyspark.sql import functions as f
 
     df, type, setting = rows.df, rows.type, division.setting
@@ -173,62 +178,3 @@ class _Assembly(Assembly):
 
     def _chain(self, *fields: Any) -> Chain:
         return AppliedChain(*fields, task=self._task)
-
-
-@dataclass(frozen=True)
-class AppliedChain(Chain):
-    task: Task = field(kw_only=True)
-
-    def start(self) -> ChainRun:
-        return _AppliedRun(self)
-
-
-class _AppliedRun(ChainRun):
-    """With the headers, the errors and the column types that `apply` promises."""
-
-    def __init__(self, chain: AppliedChain) -> None:
-        super().__init__(chain)
-        self._task = chain.task
-        self._reporter = Reporter(chain.task, payload_of(chain.reader).input)
-
-    def take(self, rows: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        first, count = self._reporter.seq, len(rows)
-        if not self._chain.ours:
-            is_event = None if self._feeder is None else rows[TIE].is_valid()
-            rows = self._reporter.acceptable(rows, is_event)[1]
-        self._reporter.seq += count
-        if self._chain.links and (division := self._chain.links[0].division) is not None:
-            rows = with_column(rows, TIME, pa.repeat(time_ns(), len(rows)))
-            if division.numbers:
-                seqs = rows[NUMBER].fill_null(0).to_numpy().copy()
-                for name, own in groups(rows[SUPPLIER]) if self.counts else ():
-                    seqs[own] += self.counts[name]
-                rows = with_column(rows, SEQ, pa.array(seqs))
-            elif division.setting.streams or not division.aligned:  # errors name the row by it
-                rows = with_column(rows, SEQ, pa.array(np.arange(first, first + len(rows))))
-        return super().take(rows) if len(rows) else iter(())
-
-    def _runner(self, link: Link) -> FilterRunner:
-        envelope = link.envelope
-        if link.division is not None and not link.division.aligned:
-            envelope = structs.replace(envelope, alignment=None)
-        return runner_of(payload_of(link), structs.replace(envelope, on_error="skip"), "DataFrame")
-
-    def _feeder_of(self, division: Division) -> Feeder:
-        decode = str if self._chain.target else lambda name: name[1:]
-        return Feeder(division, self._readers, self.runners[0], self.counts, decode)
-
-    def _pass_on(
-        self, first: int, batches: list[Batch], header: pa.RecordBatch | None = None
-    ) -> Iterable[pa.RecordBatch]:
-        if self._chain.target is not None:
-            return super()._pass_on(first, batches, header)
-        return self._reporter.shaped(RunResult.of(batches), self._chain.schema)
-
-    def _output(self, result: RunResult) -> list[Batch]:
-        return super()._output(RunResult(self._reporter.told(result).output))
-
-    def _fail(self, failure: Failure, stops: bool = False) -> None:
-        if not self._task.skip:
-            raise alone(EventRefused(f"{failure.error} {failure.content}. {SKIP}"))
-        self._task.lose(1, failure.error)

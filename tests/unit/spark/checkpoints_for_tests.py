@@ -16,9 +16,10 @@ import activebroker as ab
 from activebroker.events import EventType
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.spark.dataframe.streams import KEY, Task
+from activebroker.spark.pipeline.applied_chain import AppliedChain
 from activebroker.spark.pipeline.chain import Link
 from activebroker.spark.pipeline.division import Setting
-from activebroker.spark.pipeline.one_step import AppliedChain, division_of
+from activebroker.spark.pipeline.one_step import division_of
 from activebroker.spark.pipeline.rows import AT, BUCKET, HEADER, SEQ, SUPPLIER, TIE, TIME
 from activebroker.spark.pipeline.shuffle import packed
 

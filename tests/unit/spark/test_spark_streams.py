@@ -16,6 +16,7 @@ from activebroker.events import Event, EventType
 from activebroker.filters import FIFOFilter, FilterSpec, analyse, pack
 from activebroker.spark import apply, udf
 from activebroker.spark.dataframe.streams import KEY, Task
+from activebroker.spark.pipeline.applied_chain import PartitionRun, mask
 
 
 @dataclass(frozen=True)
@@ -102,7 +103,7 @@ def batches(names: Sequence[str], rows: list[tuple[Any, Any]], size: int) -> Any
 
 
 def masked(job: Task, rows: list[tuple[Any, Any]] = ROWS, size: int = 100) -> list[bool]:
-    found = job.mask(batches(job.names, rows, size))
+    found = mask(job, batches(job.names, rows, size))
     return [kept for array in found for kept in array.to_pylist()]
 
 
@@ -110,7 +111,8 @@ def forwarded(job: Task, rows: list[tuple[Any, Any]] = ROWS, size: int = 100) ->
     names = ["$supplier", *job.names]
     parts = (pa.RecordBatch.from_arrays(list(b), names) for b in batches(job.names, rows, size))
     result = pa.schema([("number", pa.int64())])
-    return [n for batch in job.forwarded(parts, result) for n in batch.column(0).to_pylist()]
+    made = PartitionRun.of(job, result).all(parts)
+    return [n for batch in made for n in batch.column(0).to_pylist()]
 
 
 @pytest.mark.parametrize("size", [1, 2, 100])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -18,8 +19,9 @@ from activebroker.spark.dataframe.broadcast import broadcast_tables, with_tables
 from activebroker.spark.dataframe.frame import check_columns, schema_of
 from activebroker.spark.dataframe.header import HeaderUse
 from activebroker.spark.dataframe.lifted import arrow_field, is_lifted, plain
-from activebroker.spark.dataframe.streams import KEY, Streams, Task, alone, skips
-from activebroker.spark_engine.jobs.columns import arrow_of
+from activebroker.spark.dataframe.streams import KEY, Task, alone, skips
+from activebroker.spark.pipeline.applied_chain import PartitionRun, mask
+from activebroker.spark_engine.jobs.columns import arrow_of, readable
 from activebroker.spark_engine.jobs.executors import check
 from activebroker.spark_engine.jvm.gateway import find
 from activebroker.spark_engine.jvm.session import require_extra
@@ -85,7 +87,7 @@ def udf(filter: object, event_type: type, *, on_error: Literal["raise", "skip"] 
     )
     task = Task(envelope, names, required, skip=skips(on_error), lost=None, tables=tables)
     if selects:
-        function = _function(spec.name, task, task.mask, "boolean")
+        function = _function(spec.name, task, partial(mask, task), "boolean")
     else:
         if (output := spec.output_type(type)).untyped:
             raise EventTypeError(
@@ -96,7 +98,7 @@ def udf(filter: object, event_type: type, *, on_error: Literal["raise", "skip"] 
         columns = pa.schema(arrow_of(result))
         require_version(ARROW, "A map as a udf", "use apply")
         if envelope.in_step or envelope.batches is not None:
-            function = _function(spec.name, task, partial(task.structs, result=columns), result)
+            function = _function(spec.name, task, partial(_structs, task, columns), result)
         else:
             function = _table_function(spec.name, task, columns, result)
     function.fields = names
@@ -121,6 +123,13 @@ def _function(
         return with_tables(task.tables, run)(columns(batches))
 
     return column_udf(name, call, result)
+
+
+def _structs(task: Task, result: pa.Schema, batches: Columns) -> Iterator[pa.Array]:
+    run = PartitionRun.of(task, result)
+    for _, *columns in batches:
+        yield run.mapped(pa.RecordBatch.from_arrays(columns, task.names))
+    run.close()
 
 
 def _check_types(name: str, task: Task, columns: list[StructField]) -> None:
@@ -152,7 +161,7 @@ def _table_function(name: str, task: Task, columns: pa.Schema, result: StructTyp
 
     class Rows:
         def __init__(self, analysis: Any) -> None:
-            self._streams, self._of_table = Streams(task), bool(analysis.select)
+            self._run, self._of_table = PartitionRun.of(task, columns), bool(analysis.select)
             self._made = with_tables(task.tables, self._of)
 
         @staticmethod
@@ -172,9 +181,30 @@ def _table_function(name: str, task: Task, columns: pa.Schema, result: StructTyp
             yield from self._made(values)
 
         def _of(self, values: Sequence[Any]) -> Iterator[tuple[Any, ...]]:
-            streams = self._streams
-            for rows in streams.shaped(streams.run_values(values), columns):
+            fields = zip(self._run.type.schema, values, strict=True)
+            try:
+                row = [pa.array([_converted(v, e.type)], readable(e.type)) for e, v in fields]
+            except pa.ArrowException as error:
+                raise alone(EventRefused(f"DataFrame, row {self._run.seq}: {error}")) from None
+            for rows in self._run.take(pa.RecordBatch.from_arrays(row, task.names)):
                 yield from (tuple(each.values()) for each in rows.to_pylist())
 
     Rows.__name__ = name
     return udtf(Rows, useArrow=False)
+
+
+def _converted(value: Any, type: pa.DataType) -> Any:
+    """Spark gives a struct as a `Row`, a map as a dict, and a timestamp in local time."""
+    if isinstance(value, datetime) and pa.types.is_timestamp(type) and type.tz:
+        return value.astimezone()
+    if isinstance(value, tuple) and pa.types.is_struct(type):
+        given = (
+            value.asDict()
+            if hasattr(value, "asDict")
+            else dict(zip(type.names, value, strict=True))
+        )
+        return {each.name: _converted(given.get(each.name), each.type) for each in type}
+    if isinstance(value, list | dict) and pa.types.is_list(type):
+        items = value.items() if isinstance(value, dict) else value
+        return [_converted(each, type.value_type) for each in items]
+    return value
