@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
+from types import SimpleNamespace
 from uuid import UUID
 
 import pandas as pd
@@ -12,18 +13,20 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from activebroker import Map
+from activebroker import Fabric, Map
 from activebroker.core.errors import PayloadRefused
 from activebroker.events import EventType
+from activebroker.fabric.pipelines.application import record
 from activebroker.filters import FilterSpec, analyse, pack
 from activebroker.spark.pipeline import buckets
 from activebroker.spark.pipeline.buckets import read_ipc
 from activebroker.spark.pipeline.chain import Chain, Target
 from activebroker.spark.pipeline.division import Setting
+from activebroker.spark.pipeline.graph import Graph
 from activebroker.spark.pipeline.rows import AT, HEADER
 from activebroker.spark.pipeline.steps import Step
 from activebroker.testing import run_filter
-from activebroker.windows import Aggregate, Sum, Tumbling
+from activebroker.windows import Aggregate, IntervalJoin, Sum, Tumbling
 
 pytest.importorskip("pyspark")
 STORED = Path(__file__).with_name("stored") / "pipeline_step_3.state"
@@ -147,6 +150,41 @@ def test_the_state_of_a_query_with_buckets_continues_with_their_number():
     assert micro_batch(windows(), later, {29: State(state)}, 40) == [("a", 0, 7)]
     with pytest.raises(PayloadRefused, match="buckets"):
         micro_batch(windows(), later, {29: State(state)}, 41)
+
+
+def joined(sides, states, between=(0, 9)):
+    """The cents of the pairs that a left join makes in a micro-batch."""
+
+    def shop(fabric):
+        join = IntervalJoin(key="card", time="at", between=between, how="left")
+        fabric.derive([fabric.channel(each, Order) for each in sides], join, name="pairs")
+
+    with Fabric() as fabric:
+        recorder, stream = record(fabric, shop, None, True), SimpleNamespace(isStreaming=True)
+        graph = Graph(dict.fromkeys(sides, stream), Setting(), recorder.signing_key, str)
+    step, names, packed = graph.add(*recorder.recording.steps, True), ("card", "at", "cents"), []
+    for n, (branch, orders) in enumerate(zip(step.inlets, sides.values(), strict=True)):
+        fields = (e.with_name(f"{n}:{e.name}").with_nullable(True) for e in branch.input.schema)
+        fed = pa.schema([*HEADER, *fields, (buckets.BUCKET, pa.int32()), (AT, pa.int64())])
+        target = Target(step.link, step.link.division, n, 32)
+        above = Chain(branch.parent, (names,), False, (branch.link,), branch.link, fed, target)
+        packed += above.whole(iter([pa.RecordBatch.from_pylist([*map(vars, orders)])]))
+    own = Chain("", (names, names), True, (step.link,), step.link, step.output.schema)
+    groups = pa.Table.from_batches(packed).to_pandas().groupby(buckets.BUCKET)
+    made = (e for n, rows in groups for e in own.step(iter([rows]), states.setdefault(n, State())))
+    found = (row for frame in made for row in read_ipc(frame["rows"][0]).to_pylist())
+    return [(e["left"]["cents"], e["right"] and e["right"]["cents"]) for e in found]
+
+
+@pytest.mark.slow(ci=True)
+def test_the_stored_state_of_a_join_continues():
+    """It has bought (a, 1, 10), (a, 5, 20) and (a, 30, 30), of which the last waits for the
+    watermark; and paid (a, 2, 1), whose pair is sent, and (b, 8, 0)."""
+    state = (STORED.with_stem("pipeline_join_3").read_bytes(),)
+    later = {"bought": [Order("z", 99, 0)], "paid": [Order("a", 12, 2), Order("y", 99, 0)]}
+    assert joined(later, {29: State(state)}) == [(20, 2), (30, None)]
+    with pytest.raises(PayloadRefused, match="other windows"):
+        joined(dict(reversed(later.items())), {29: State(state)})
 
 
 def test_the_hash_of_all_types_never_changes():
