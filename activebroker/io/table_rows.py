@@ -6,7 +6,7 @@ import logging
 import re
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
-from itertools import accumulate
+from itertools import accumulate, islice
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -64,6 +64,15 @@ def read_rows(
     type = _inferred(found, key, others)
     is_text = any(isinstance(records.block, CsvRows) for records in found)
     return Rows(type, _batches(found, type, key, max_bytes), is_text)
+
+
+def first_type(
+    source: Source, type: EventType | None, key: Sequence[str], others: Sequence[str]
+) -> tuple[EventType, bool]:
+    """The type that `read_rows` gives the first blocks of a source, and whether they are CSV."""
+    with closing(_read(source, type or JSON)) as reading:
+        found = list(islice((each for each in reading if len(each.block)), _MEASURED))
+    return type or _inferred(found, key, others), any(isinstance(e.block, CsvRows) for e in found)
 
 
 def _check_objects(given: Any, type: EventType | None, max_bytes: int) -> None:
@@ -124,7 +133,7 @@ def _batches(
                 raise _too_large(records.origin, max_bytes)
             batches.append(batch)
             for field in key if isinstance(records.block, CsvRows) else ():
-                _check_digits(field_values(batch, field), records.origin)
+                check_digits(field_values(batch, field), records.origin)
     return batches
 
 
@@ -211,7 +220,7 @@ def _inferred(found: list[Records], key: Sequence[str], others: Sequence[str]) -
     return EventType.of(type_from(shape | {"name": "TableRow"}))
 
 
-def _check_digits(keys: list[Any], origin: str) -> None:
+def check_digits(keys: list[Any], origin: str) -> None:
     for key in keys:
         if isinstance(key, str) and "E+" in key and _ROUNDED.fullmatch(key):
             raise EventRefused(

@@ -8,19 +8,22 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from activebroker.core.combinations import Feature, check
-from activebroker.core.errors import InvalidArgument, suggestion
+from activebroker.core.errors import InvalidArgument, LimitExceeded, suggestion
 from activebroker.events import type_of
 from activebroker.fabric import Fabric
+from activebroker.fabric.loaded_table import SourcedTable
 from activebroker.fabric.pipelines import application
 from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.recording import Recorded, Recording
+from activebroker.filters.shipping.system_envelopes import pack_keeper
 from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
 from activebroker.io.snapshots.schemes import ends
 from activebroker.spark.connectors.demand import demand_of
 from activebroker.spark.connectors.sinks import Sinks
-from activebroker.spark.connectors.sources import Sources, table_rows
+from activebroker.spark.connectors.sources import Sources
 from activebroker.spark.connectors.stored_log import StoredLog
+from activebroker.spark.connectors.table_sources import Recorder, TableSource, table_rows
 from activebroker.spark.dataframe.broadcast import Shipped, shipped
 from activebroker.spark.pipeline import losses, tables
 from activebroker.spark.pipeline.chain import Link
@@ -35,6 +38,7 @@ from activebroker.spark_engine.jvm.gateway import is_remote
 from activebroker.spark_engine.jvm.session import require_extra, session
 
 if TYPE_CHECKING:
+    import pyarrow as pa
     from pyspark.sql import Column, DataFrame, SparkSession
 
 
@@ -124,9 +128,8 @@ def run(
         if not hasattr(df, "isStreaming"):
             raise InvalidArgument(f"The input {name!r} is a {type(df).__name__}, not a DataFrame.")
     with Fabric() as fabric:
-        recorder = application.record(
-            fabric, pipeline, getattr(pipeline, "__name__", "").strip("<>") or "pipeline", True
-        )
+        title = getattr(pipeline, "__name__", "").strip("<>") or "pipeline"
+        recorder = application.record(fabric, pipeline, title, True, Recorder)
         for name in recorder.recording.leave_out_feeds() * sinks:
             check(f"Sink {name!r} takes dead letters", Feature.LETTER_SINK, Feature.DATAFRAME)
         job = _Job(recorder.recording, recorder.signing_key, inputs, Setting(sort_by_time, buckets))
@@ -249,7 +252,9 @@ class _Job:
             )
             return Plan(inputs, self._steps, Shipped(own, found.broadcasts if found else ()), lost)
 
-        pins = {name: table_rows(table, lost) for name, table in self._recording.tables.items()}
+        pins: dict[str, Pin] = {}
+        for table in self._recording.tables.values():
+            pins |= self._sourced_table(spark, table, lost)
         for each in self._of("table"):
             pins |= self._table(each, planned().over(for_outputs).rows(self._parent(each)))
         plan = planned()
@@ -277,26 +282,55 @@ class _Job:
         """What to broadcast of a channel's table: nothing, if its readers join it."""
         name, envelope = recorded.step.name, recorded.step.envelope
         assert envelope is not None and envelope.table is not None
-        keeper = Link(name, envelope, self._key)
-        keys = {
-            own: step.link.is_blind and keys_in(getattr(step.filter, "function", step.filter), name)
-            for own, step in self._steps.items()
-            if any(each.name == name for each in step.link.envelope.tables)
-        }
-        if envelope.table.time or not all(keys.values()):
-            return {name: tables.pin_of(keeper, tables.collected(rows.df))}
-        df = rows.df.persist()  # the steps above run once
+        keeper, df = Link(name, envelope, self._key), rows.df.persist()  # the steps above run once
         try:
-            if tables.size_of(df, names_of(rows.type)) <= envelope.table.max_bytes:
+            if (size := tables.size_of(df, names_of(rows.type))) <= envelope.table.max_bytes:
                 return {name: tables.pin_of(keeper, tables.collected(df))}
+            if why := self._why_unjoined(name, envelope.table.time):  # it may be smaller as stored
+                return {name: tables.pin_of(keeper, tables.streamed(df, size), why)}
             (sample,) = filter(len, tables.collected(df.limit(1)))
         finally:
             df.unpersist()
-        last = tables.last_rows(df, keeper, sample)
-        for own, sources in keys.items():
-            lookups = *self._steps[own].lookups, tables.Lookup(keeper, sources or (), sample, last)
-            self._steps[own] = replace(self._steps[own], lookups=lookups)
+        self._join(keeper, sample, tables.keyed_frame(df, keeper, sample))
         return {}
+
+    def _sourced_table(self, spark: SparkSession, table: SourcedTable, lost: Any) -> dict[str, Pin]:
+        """The same for the table of a file, a frame or a URL."""
+        name, url = table.name, table._source_url()
+        try:
+            return {name: table_rows(table, lost)}
+        except LimitExceeded as error:
+            if why := self._why_unjoined(name, table.spec.time):
+                raise LimitExceeded(f"{error} {why}") from None
+        assert url is not None
+        envelope = pack_keeper(table.type, table.spec, table._deleted, key=self._key)
+        source = TableSource(spark, name, table.type, {name: url}, lost, self.serial)
+        keeper = Link(name, envelope, self._key)
+        self._join(keeper, *source.keyed(table, keeper))
+        return {}
+
+    def _keys(self, table: str) -> Iterator[tuple[str, tuple[str, ...]]]:
+        """Each step that reads a table, with its `keys_in`; with none, if it cannot join."""
+        for name, step in self._steps.items():
+            if any(each.name == table for each in step.link.envelope.tables):
+                function = getattr(step.filter, "function", step.filter)
+                yield name, (step.link.is_blind and keys_in(function, table)) or ()
+
+    def _why_unjoined(self, table: str, time: str | None) -> str:
+        if time:
+            return f"{tables.JOINABLE} This one has time=."
+        for name in (name for name, keys in self._keys(table) if not keys):
+            if self._steps[name].link.is_blind:
+                return f"{tables.JOINABLE} Step {name!r} has other keys: compute them above it."
+            why = f"Step {name!r} is no such function: look the row up in a map above it."
+            return f"{tables.JOINABLE} {why}"
+        return ""
+
+    def _join(self, keeper: Link, sample: pa.RecordBatch, keyed: DataFrame) -> None:
+        last = tables.last_rows(keyed)
+        for name, keys in self._keys(keeper.name):
+            lookups = *self._steps[name].lookups, tables.Lookup(keeper, keys, sample, last)
+            self._steps[name] = replace(self._steps[name], lookups=lookups)
 
 
 def _same(rows: Rows, ordered: bool) -> Rows:

@@ -112,7 +112,11 @@ def _start_replays(membership: Membership, steps: Sequence[Recorded]) -> None:
 
 
 def record(
-    fabric: Target, pipeline: Callable[[Any], object], name: str | None, placeless: bool = False
+    fabric: Target,
+    pipeline: Callable[[Any], object],
+    name: str | None,
+    placeless: bool = False,
+    cls: type[RecordingFabric] = RecordingFabric,
 ) -> RecordingFabric:
     if not callable(pipeline):
         raise InvalidArgument(f"A pipeline is a function that takes a fabric; got {pipeline!r}.")
@@ -120,7 +124,7 @@ def record(
     if not name or name == "<lambda>":
         raise InvalidArgument("This pipeline's function has no name: give name=.")
     check_text(name, "name")
-    pipeline(recorder := RecordingFabric(fabric, name, placeless))
+    pipeline(recorder := cls(fabric, name, placeless))
     return recorder
 
 

@@ -18,11 +18,9 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from activebroker.events import Batch, EventType
-from activebroker.fabric.loaded_table import SourcedTable
+from activebroker.events import EventType
 from activebroker.filters import Failure
 from activebroker.filters.pickling.pickler import dumps
-from activebroker.filters.tables.store import Pin
 from activebroker.io import Url
 from activebroker.io.files.reader import Demand
 from activebroker.io.snapshots.base import Snapshot, Split
@@ -35,6 +33,7 @@ from activebroker.spark.connectors.base import TaskConnector
 from activebroker.spark.connectors.read_tasks import in_tasks, pickles, unpickled
 from activebroker.spark.dataframe.frame import schema_of
 from activebroker.spark.pipeline.chain import FAILURE
+from activebroker.spark.pipeline.losses import Share
 from activebroker.spark.pipeline.plan import Rows, row_schema
 from activebroker.spark.pipeline.rows import Writer, names_of
 from activebroker.spark.pipeline.serial import Serial
@@ -67,7 +66,7 @@ class Sources:
         serial: Serial,
     ) -> None:
         self._session, self._channel, self._type = session, channel, type
-        self._reader = _TaskReader(channel, dumps(type.cls), lost)
+        self._reader = TaskReader(channel, dumps(type.cls), lost)
         self._width = int(session.conf.get("spark.sql.shuffle.partitions"))
         if not is_remote(session):
             self._width = max(self._width, session.sparkContext.defaultParallelism)
@@ -173,7 +172,7 @@ class Sources:
 
 
 @dataclass(frozen=True)
-class _TaskReader(TaskConnector):
+class TaskReader(TaskConnector):
     def footers(self, paths: Sequence[Path]) -> Iterator[parquet_scan.Footer | None]:
         return map(partial(parquet_scan.footer_of, self.type), paths)
 
@@ -184,11 +183,14 @@ class _TaskReader(TaskConnector):
         for snapshot, own in groupby(parts, itemgetter(0)):
             for batch, bad in snapshot.events([split for _, split in own], demand):
                 rows = None if batch is None else _padded(writer.rows(batch), whole)
-                yield rows, _failures(self.channel, bad)
+                yield rows, failures_of(self.channel, bad)
 
     def events(self, blocks: Blocks) -> Iterator[pa.RecordBatch]:
+        share = None
         for rows, failures in blocks:
-            self.note(len(failures), failures)
+            if failures and self.lost is not None:
+                share = share or Share.of(failures[0])
+                self.lost.add({share: (len(failures), failures[0].error)})
             if rows is not None:
                 yield rows
 
@@ -198,30 +200,13 @@ class _TaskReader(TaskConnector):
                 yield pa.RecordBatch.from_pylist(rows, FAILURE)
 
 
-def table_rows(table: SourcedTable, lost: Any) -> Pin:
-    """Those of a table of a file, a frame, or a source that ends. The driver reads that source."""
-    if (url := table._source_url()) is None:
-        return table._pin()
-    snapshot, counter = snapshot_of(table.name, url), TaskConnector(table.name, b"", lost)
-    with snapshot.reporting():
-        splits = [e._replace(number=n) for n, e in enumerate(snapshot.splits(table.type))]
-
-    def batches() -> Iterator[Batch]:
-        for batch, bad in snapshot.events(splits, Demand(table.type, TRUE)):
-            counter.note(len(bad), _failures(table.name, bad))
-            if batch is not None:
-                yield batch
-
-    return table._kept(([each] for each in batches()), lambda bad: counter.note(len(bad), bad))
-
-
 def _padded(rows: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     present = set(rows.schema.names)
     columns = [rows[e.name] if e.name in present else pa.nulls(len(rows), e.type) for e in schema]
     return pa.RecordBatch.from_arrays(columns, schema=schema)
 
 
-def _failures(channel: str, letters: list[Letter]) -> list[Failure]:
+def failures_of(channel: str, letters: list[Letter]) -> list[Failure]:
     return [Failure(channel, e.filter, e.supplier, e.seq, e.error, "", e.content) for e in letters]
 
 

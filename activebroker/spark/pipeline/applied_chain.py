@@ -133,7 +133,7 @@ class PartitionRun(_AppliedRun):
         """Which of the next rows the filter forwards, as they are."""
         self._enter(stream)
         numbers, first, batches = self._run(rows)
-        found = np.concatenate([numbers[:0], *(batch.seqs - first for batch in batches)])
+        found: Ints = np.concatenate([numbers[:0], *(batch.seqs - first for batch in batches)])
         if (np.diff(found) <= 0).any():
             raise InvalidFilter(
                 f"Filter {self._task.envelope.name} forwards an event twice, or out of order, "

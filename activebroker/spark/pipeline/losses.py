@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from activebroker.core.errors import shortened
+from activebroker.filters import Failure
 from activebroker.spark_engine.jvm.gateway import is_remote
 
 if TYPE_CHECKING:
@@ -15,18 +17,49 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 Losses = dict[str, tuple[int, str]]  # by channel: how many, and the cause of one
+MOST_SHARES = 100_000  # a streaming query has new ones in each micro-batch
+
+
+class Share(NamedTuple):
+    """One task's part of a source, known by its first bad record. In place of a channel's name, it
+    makes losses count once for an action that reads the source several times."""
+
+    channel: str
+    action: str
+    supplier: str
+    seq: int
+
+    @classmethod
+    def of(cls, first: Failure) -> Share:
+        from pyspark import TaskContext
+
+        task = TaskContext.get()
+        action = task and (task.getLocalProperty("spark.sql.execution.id") or -1 - task.stageId())
+        return cls(first.channel, str(action), first.supplier, first.seq)
 
 
 class _Merging:
     """An `AccumulatorParam`, which logs the first loss of each channel at the driver."""
 
+    def __init__(self) -> None:
+        self._shares = OrderedDict[Share, int]()  # what is counted of each, at the driver
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _Merging, ()
+
     def zero(self, value: Losses) -> Losses:
         return {}
 
-    def addInPlace(self, total: Losses, more: Losses) -> Losses:
+    def addInPlace(self, total: Losses, more: dict[Any, tuple[int, str]]) -> Losses:
         from pyspark import TaskContext
 
-        for channel, (count, why) in more.items():
+        for key, (given, why) in more.items():
+            channel, count = key, given
+            if isinstance(key, Share) and TaskContext.get() is None:
+                channel, count = key.channel, max(0, given - self._shares.setdefault(key, 0))
+                self._shares[key] += count
+                if len(self._shares) > MOST_SHARES:
+                    self._shares.popitem(last=False)
             if channel not in total and TaskContext.get() is None:
                 cause = why and f", one by {shortened(why, 300)}"
                 log.warning("rows fail at %r%s", channel, cause)

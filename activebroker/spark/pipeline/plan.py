@@ -81,24 +81,18 @@ class Plan:
         return replace(rows, df=rows.df.select(*map(quoted, names)))
 
     def sortable(self, channel: str) -> Rows:
-        """As `rows`, but a native window stays native."""
-        from pyspark.sql import functions as f
-
-        step = self._steps.get(channel)
+        """As `rows`, but a native window stays native, also above steps without state."""
+        top = channel
+        while (step := self._steps.get(top)) and (step.link.is_blind or step.link.envelope.batches):
+            if step.link.division is not None or step.inlets:
+                break
+            top = step.parent
         is_window = step is not None and type(step.filter) is windows.Aggregate
-        if not is_window or (rows := _bare(self._planned(channel, False, True))) is None:
+        if not is_window or (rows := _bare(self._planned(top, False, True))) is None:
             return self.rows(channel)
-        seq = f.xxhash64(*map(quoted, names_of(rows.type))).alias(SEQ)  # equal in each attempt
-        tie = f.lit(0).cast("long").alias(TIE)
-        header = (
-            f.lit(windows.Aggregate.__name__).alias(SUPPLIER),
-            column(SEQ).alias(TIME),
-            seq,
-            tie,
-        )
-        end = "try_cast(`end` * 1e6 AS BIGINT)" if ("end", "double") in rows.df.dtypes else "`end`"
-        df = numbered(rows.df, [f.expr(end)])
-        return replace(rows, df=df.select(*header, *map(quoted, names_of(rows.type))))
+        below = self.over({top: lambda ordered: _by_end(rows)})
+        below._steps = {name: each for name, each in self._steps.items() if name != top}
+        return _bare(below._planned(channel, True, True)) or below.rows(channel)
 
     def failures(self, channel: str) -> DataFrame:
         """The rows on which a step has failed, or those of an input that do not fit its type."""
@@ -196,6 +190,21 @@ class _LostAt:
 
     def add(self, count: int) -> None:
         self.lost.add({self.channel: (count, "")})
+
+
+def _by_end(rows: Rows) -> Rows:
+    """The results of a native window, with a header that is equal in each attempt."""
+    from pyspark.sql import functions as f
+
+    fields = [*map(quoted, names_of(rows.type))]
+    header = (
+        f.lit(windows.Aggregate.__name__).alias(SUPPLIER),
+        column(SEQ).alias(TIME),
+        f.shiftrightunsigned(f.xxhash64(*fields), 2).alias(SEQ),  # a negative one means a hook
+        f.lit(0).cast("long").alias(TIE),
+    )
+    end = "try_cast(`end` * 1e6 AS BIGINT)" if ("end", "double") in rows.df.dtypes else "`end`"
+    return replace(rows, df=numbered(rows.df, [f.expr(end)]).select(*header, *fields))
 
 
 def _null(field: Any) -> Column:

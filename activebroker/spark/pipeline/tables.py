@@ -1,4 +1,4 @@
-"""The table of a channel: broadcast, or joined if it is too large for that.
+"""A lookup table: broadcast, or joined if it is too large for that.
 
 In a join, Spark puts beside each event the last row of each key that it looks up. The step then
 runs as ever, on a small table of the rows beside one batch of events.
@@ -9,26 +9,32 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
 from activebroker.core.errors import EventRefused, InvalidFilter
+from activebroker.events import Batch
 from activebroker.filters import Failure
 from activebroker.filters.runners.table_keeper import KeeperRunner
 from activebroker.filters.tables.binding import LOOKUPS, View
-from activebroker.filters.tables.keys import field_values, parts_of, plain
+from activebroker.filters.tables.keys import as_number, field_values, parts_of, plain
 from activebroker.filters.tables.store import Pin
-from activebroker.spark.dataframe.frame import column, quoted
+from activebroker.spark.dataframe.frame import column, quoted, schema_of
 from activebroker.spark.dataframe.streams import alone
+from activebroker.spark.pipeline.buckets import read_ipc, written_ipc
 from activebroker.spark.pipeline.chain import Chain, ChainRun, Link, payload_of
-from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, groups, names_of
+from activebroker.spark.pipeline.rows import SEQ, TIE, TIME, Reader, groups, in_order, names_of
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
 
-_KEY, _ROW = "$key", "$row"
+_KEY, _ROW, _GONE = "$key", "$row", "$gone"
+KEYED = pa.schema([(_KEY, pa.string()), (_GONE, pa.bool_())])  # the last is true for a tombstone
+_PIECE = 32 << 20  # bytes that the driver fetches at a time
 _ORDER = ", ".join(map(quoted, (TIME, SEQ, TIE)))
 JOINABLE = (
     "A larger table is joined, if it has no time=, and only functions without state read it, by "
@@ -58,47 +64,92 @@ def collected(df: DataFrame) -> list[pa.RecordBatch]:
     return list(df.toArrow().to_batches() if hasattr(df, "toArrow") else df._collect_as_arrow())
 
 
-def pin_of(keeper: Link, parts: Iterable[pa.RecordBatch], is_bounded: bool = True) -> Pin:
-    """The table of some rows, which are in order. Raises EventRefused."""
+def streamed(df: DataFrame, size: int) -> Iterator[pa.RecordBatch]:
+    """As `collected`, for rows that the driver may not be able to hold."""
+
+    def packed(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        return (pa.record_batch({"rows": [written_ipc(each)]}) for each in batches)
+
+    order = [*map(quoted, (TIME, SEQ, TIE))]
+    df = df.repartitionByRange(size // _PIECE + 1, *order).sortWithinPartitions(*order)
+    for row in df.mapInArrow(packed, "rows binary").toLocalIterator():
+        yield from read_ipc(bytes(row[0])).to_batches()
+
+
+def pin_of(keeper: Link, parts: Iterable[pa.RecordBatch], remedy: str | None = "") -> Pin:
+    """The table of some rows, which are in order. Raises EventRefused; beyond `max_bytes` with the
+    `remedy`, unless that is None."""
+    generation = _kept(keeper, parts, remedy).generation
+    return Pin(generation, generation.version)
+
+
+def _kept(keeper: Link, parts: Iterable[pa.RecordBatch], remedy: str | None) -> KeeperRunner:
     envelope, reader = keeper.envelope, _reader(keeper)
-    if not is_bounded and envelope.table is not None:
+    if remedy is None and envelope.table is not None:
         envelope = structs.replace(envelope, table=structs.replace(envelope.table, max_bytes=2**62))
     runner = KeeperRunner.of(payload_of(keeper), envelope, keeper.name)
     for part in filter(len, parts):
         result = runner.run(reader.without_header(part)[1])
         for failure in result.failures:
-            _refuse(keeper.name, failure, JOINABLE * result.stopped)
-    return Pin(runner.generation, runner.generation.version)
+            refuse_row(keeper.name, failure, (remedy or "") * result.stopped)
+    return runner
 
 
 def _reader(keeper: Link) -> Reader:
     type = payload_of(keeper).input
-    return Reader(keeper.name, type, names_of(type), True, partial(_refuse, keeper.name))
+    return Reader(keeper.name, type, names_of(type), True, partial(refuse_row, keeper.name))
 
 
-def _refuse(name: str, failure: Failure, remedy: str = "") -> None:
+def refuse_row(name: str, failure: Failure, remedy: str = "") -> None:
     raise alone(
         EventRefused(f"Table {name!r} is not loaded. {failure.error} {failure.content}{remedy}")
     )
 
 
-def last_rows(df: DataFrame, keeper: Link, sample: pa.RecordBatch) -> DataFrame:
-    """The columns `$key` and `$row`."""
-    from pyspark.sql import functions as f
+def keyed_rows(
+    keeper: Link, sample: pa.RecordBatch, rows: pa.RecordBatch, tombstones: Any = None
+) -> tuple[pa.RecordBatch, list[Failure]]:
+    """Each row for each key that finds it, with the columns `KEYED`; and the rows that a broadcast
+    would refuse, whose `seq` is their number."""
+    runner, spec = _kept(keeper, [sample], None), keeper.envelope.table
+    assert spec is not None
+    gone = np.zeros(len(rows), np.bool_) if tombstones is None else tombstones
+    numbers, texts, failures = list[int](), list[str | None](), list[Failure]()
+    for batch in _reader(keeper).without_header(rows)[1]:
+        marks = None if tombstones is None else gone[batch.seqs]
+        failures += runner.run([Batch("", batch.type, batch.columns, tombstones=marks)]).failures
+        refused = {each.seq for each in failures}
+        keys = zip(*(field_values(batch, name) for name in spec.key), strict=True)
+        for row, given in zip(batch.seqs.tolist(), keys, strict=True):
+            if row not in refused:
+                key = runner._key(given, gone[row]) if spec.text or gone[row] else given
+                forms = product(*({e, as_number(e)} for e in parts_of(key))) if spec.text else [key]
+                texts += map(_text, forms)
+                numbers += [row] * (len(texts) - len(numbers))
+    rows = rows.take(pa.array(numbers, pa.int64()))
+    rows = rows.append_column(_KEY, pa.array(texts, pa.string()))
+    return rows.append_column(_GONE, pa.array(gone[numbers])), failures
+
+
+def keyed_frame(df: DataFrame, keeper: Link, sample: pa.RecordBatch) -> DataFrame:
+    """The `keyed_rows` of a channel."""
 
     def keyed(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        reader, spec = _reader(keeper), keeper.envelope.table
-        assert spec is not None
-        for rows in filter(len, batches):
-            pin_of(keeper, [sample, rows], False)  # it refuses the rows that a broadcast would
-            parts = (
-                [field_values(e, name) for name in spec.key] for e in reader.without_header(rows)[1]
-            )
-            keys = [_text(key) for part in parts for key in zip(*part, strict=True)]
-            yield rows.append_column(_KEY, pa.array(keys, pa.string()))
+        for rows, failures in (keyed_rows(keeper, sample, e) for e in filter(len, batches)):
+            for failure in failures:
+                refuse_row(keeper.name, failure)
+            yield rows
 
-    last = f.expr(f"max_by(struct({', '.join(map(quoted, df.columns))}), struct({_ORDER}))")
-    return _with_keys(df, keyed, [_KEY]).groupBy(column(_KEY)).agg(last.alias(_ROW))
+    return _extended(df, keyed, KEYED)
+
+
+def last_rows(keyed: DataFrame) -> DataFrame:
+    """The columns `$key` and `$row`, which is null after a tombstone."""
+    from pyspark.sql import functions as f
+
+    row = f"struct({', '.join(quoted(e) for e in keyed.columns if e not in KEYED.names)})"
+    last = f.expr(f"max_by(IF({quoted(_GONE)}, NULL, {row}), struct({_ORDER}))")
+    return keyed.groupBy(column(_KEY)).agg(last.alias(_ROW))
 
 
 def with_rows(
@@ -122,7 +173,7 @@ def with_rows(
                 made = made.append_column(_KEY + name, pa.array(keys, pa.string()))
             yield made
 
-    df = _with_keys(df, keyed, [_KEY + name for name in sources])
+    df = _extended(df, keyed, [pa.field(_KEY + name, pa.string()) for name in sources])
     for name in sources:
         # Spark's estimate of what Python makes may be tiny, and a broadcast passes the driver.
         table = lookups[int(name.partition("_")[0])].rows.toDF(_KEY + name, _ROW + name)
@@ -130,12 +181,10 @@ def with_rows(
     return df
 
 
-def _with_keys(df: DataFrame, keyed: Callable[..., Any], names: list[str]) -> DataFrame:
-    from pyspark.sql.types import StringType, StructField, StructType
+def _extended(df: DataFrame, work: Callable[..., Any], more: Iterable[pa.Field]) -> DataFrame:
+    from pyspark.sql.types import StructType
 
-    return df.mapInArrow(
-        keyed, StructType([*df.schema, *(StructField(e, StringType()) for e in names)])
-    )
+    return df.mapInArrow(work, StructType([*df.schema, *schema_of(more)]))
 
 
 def _text(key: object) -> str | None:
@@ -166,13 +215,15 @@ class _JoinedRun(ChainRun):
         bound, views, link = LOOKUPS.get(), list[_JoinedView](), self._chain.links[0]
         assert bound is not None
         for n, lookup in enumerate(self._chain.lookups):
-            parts, keys = [lookup.sample], set[str | None]([None])
+            parts, keys = [], dict[str | None, bool]({None: False})
             for name in (f"{n}_{m}" for m in range(len(lookup.keys))):
                 firsts = {key: own[0] for key, own in groups(rows[_KEY + name])}
-                found = rows[_ROW + name].take(list(firsts.values())).drop_null()
-                parts.append(pa.RecordBatch.from_struct_array(found))
-                keys.update(firsts)
-            views.append(_JoinedView(lookup.keeper.name, pin_of(lookup.keeper, parts, False), keys))
+                found = rows[_ROW + name].take(list(firsts.values()))
+                parts.append(pa.RecordBatch.from_struct_array(found.drop_null()))
+                keys.update(zip(firsts, found.is_valid().to_pylist(), strict=True))
+            # The number 7 finds the later one of "7" and "07".
+            parts = [lookup.sample, *in_order(pa.Table.from_batches(parts), [TIME, SEQ, TIE])]
+            views.append(_JoinedView(lookup.keeper.name, pin_of(lookup.keeper, parts, None), keys))
         bound.views |= {each.name: each for each in views}
         self.runners[0] = self._runner(link)  # the last one may have cached rows
         made = list(super().take(rows))
@@ -185,10 +236,12 @@ class _JoinedRun(ChainRun):
 class _JoinedView(View):
     """Notes a lookup of a key that was not joined, since the filter may catch an error."""
 
-    def __init__(self, name: str, pin: Pin, keys: set[str | None]) -> None:
+    def __init__(self, name: str, pin: Pin, keys: dict[str | None, bool]) -> None:
         super().__init__(name, pin)
         self.classes, self._keys, self.missed = set(), keys, False  # so that all keys get to `find`
 
     def find(self, given: Any, time: float | None, text: bool) -> Any:
-        self.missed |= _text(given) not in self._keys
-        return super().find(given, time, text)
+        has_row = self._keys.get(_text(given))
+        self.missed |= has_row is None
+        found = super().find(given, time, text)
+        return found if has_row else -1  # a tombstone may have deleted the sample

@@ -1,5 +1,6 @@
 """Several parents, the order of rows, and the division among tasks, against a fabric."""
 
+import json
 import random
 from dataclasses import asdict, dataclass, make_dataclass, replace
 from datetime import date, datetime, timedelta
@@ -428,3 +429,43 @@ def test_a_native_join_of_a_channel_with_itself_by_timestamps(spark, tmp_path):
         found = run(steps, {"seen": df})["out"]
         assert "Join " in plan_of(found)
         same(found, run_pipeline(steps, {"seen": rows})["out"].contents)
+
+
+def test_a_source_of_both_sides_counts_a_bad_record_once_for_each_action(spark, tmp_path):
+    for name in "ab":
+        (tmp_path / f"{name}.csv").write_text(f"n,card,at\n1,{name},1\nbad,a,2\n3,{name},3\n")
+
+    def steps(fabric):
+        (every := fabric.channel("sales", Sale)).add_source(tmp_path)
+        join = IntervalJoin(key="card", time="at", between=(1, 5))
+        fabric.derive([every.filter(lambda s: s.n < 3), every], join, name="out")
+
+    frames = run(steps)
+    for lost in (2, 4):
+        assert (frames["out"].count(), frames.lost) == (2, {"sales": lost})
+
+
+@pytest.mark.parametrize(
+    "below",
+    [
+        lambda sums: sums.filter(lambda e: e.n > 20),
+        lambda sums: sums.map(lambda e: Sale(99 // (e.n - 9), "", e.start), output=Sale),
+        lambda sums: sums.filter(lambda e: hash(e.n) % 5).flat_map(
+            lambda e: [Sale(n, "", e.start) for n in (2, 0, 1)], output=Sale
+        ),
+    ],
+    ids=["exact", "map", "several"],
+)
+def test_a_window_stays_native_above_steps_and_a_sink_in_order(spark, tmp_path, below):
+    def steps(fabric):
+        sums = fabric.channel("sales", Sale).derive(Aggregate(Tumbling(4), time="at", n=Sum("n")))
+        return below(sums).filter(lambda e: e.n >= 0, name="out")
+
+    path, df = tmp_path / "out.jsonl", spark.createDataFrame(sales(0)[::-1], COLUMNS)
+    frames = run(lambda fabric: steps(fabric).add_sink(path), {"sales": df}, sinks=True)
+    spark.sparkContext._jsc.sc().listenerBus().waitUntilEmpty()
+    query = spark._jsparkSession.sharedState().statusStore().executionsList().last()
+    assert "HashAggregate" in query.physicalPlanDescription()
+    expected = run_pipeline(steps, {"sales": sales(0)})["out"].contents
+    assert [*map(json.loads, path.read_text().splitlines())] == [*map(asdict, expected)]
+    assert frames.written == dict.fromkeys(frames.written, len(expected))
