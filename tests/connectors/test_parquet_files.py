@@ -3,7 +3,7 @@
 import enum
 import math
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Annotated, TypedDict
@@ -242,3 +242,12 @@ def test_dicts_give_columns_that_widen_and_no_value_is_changed(tmp_path, type):
 def test_no_dicts_give_a_valid_file(tmp_path):
     write(path := tmp_path / "out.parquet", cls=JSON)
     assert pq.read_table(path).num_rows == 0
+
+
+@pytest.mark.parametrize("count", [2**62, -(2**62), 2**54])
+@pytest.mark.parametrize(("name", "zone"), [("naive", None), ("at", "UTC")])
+def test_a_time_that_microseconds_cannot_hold_is_one_bad_record(name, zone, count, tmp_path):
+    table = pa.table({name: pa.array([0, count], pa.timestamp("ms", zone))})
+    pq.write_table(table, path := tmp_path / "a.parquet")
+    found = read(path, cls=make_dataclass("At", [(name, Wide.__annotations__[name])], frozen=True))
+    assert (len(found.events), len(found.bad)) == (1, 1)

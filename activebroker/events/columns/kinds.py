@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Callable
+from contextlib import suppress
 from enum import Enum
 from typing import Any
 
@@ -267,8 +268,10 @@ def cast(array: pa.Array, kind: Kind) -> pa.Array:
                 low = middle
             except pa.ArrowException:
                 high = middle
-        small = len(array) > 0 and array.slice(low, 1).nbytes < 1 << 20
-        value = f"{array.type} {sketch(array[low].as_py())}" if small else f"a {array.type}"
+        value = f"a {array.type}"
+        if len(array) > 0 and array.slice(low, 1).nbytes < 1 << 20:
+            with suppress(OverflowError, ValueError):  # Python cannot hold it either
+                value = f"{array.type} {sketch(array[low].as_py())}"
         raise Misfit(kind.expected, value, shortened(str(error), 400), row=low) from None
 
 
