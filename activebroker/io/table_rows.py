@@ -104,7 +104,8 @@ def _batches(
         decoded = records.block.decode(type, TRUE)
         if decoded.bad and (added := _added_columns(records, type)):
             if isinstance(block := records.block, Columns):
-                decoded = Columns(block.batch.drop_columns(list(added))).decode(type, TRUE)
+                known = block.batch.drop_columns(list(added))
+                decoded = Columns(known, refused=block.refused).decode(type, TRUE)
             else:
                 lenient = EventType.of(type_from(shape_of(type.cls) | {"closed": False}))
                 decoded = block.decode(lenient, TRUE)

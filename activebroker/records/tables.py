@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
@@ -103,10 +104,18 @@ class Mappings(Parsed):
 
 
 class Columns(Parsed):
-    """Records as the rows of a table, which may have only the columns for some `fields`."""
+    """Records as the rows of a table, which may have only the columns for some `fields`.
 
-    def __init__(self, batch: pa.RecordBatch, fields: Projection = None) -> None:
-        self.batch, self._fields = batch, fields
+    `refused` has, by column and row, the reasons why values are known to be wrong.
+    """
+
+    def __init__(
+        self,
+        batch: pa.RecordBatch,
+        fields: Projection = None,
+        refused: Mapping[str, Mapping[int, str]] | None = None,
+    ) -> None:
+        self.batch, self._fields, self.refused = batch, fields, refused or {}
         self._views: dict[bool, list[pa.Array]] = {}
         self._names: list[str] = batch.schema.names
         self._stored: dict[Target | None, dict[int, list[Any] | None]] = {}
@@ -117,6 +126,20 @@ class Columns(Parsed):
         return len(self.rows)
 
     def decode(self, type: EventType, wanted: Predicate) -> Decoded:
+        reasons = {
+            row: f"field {name!r}: {reason}"
+            for name in column_names(type, filter(self.refused.get, self._names))
+            for row, reason in self.refused[name].items()
+        }
+        if not reasons:
+            return self._decode(type, wanted)
+        rows = np.delete(self.rows, list(reasons))
+        rest = Columns(self.batch.take(rows), self._fields).decode(type, wanted)
+        bad = [replace(each, row=int(rows[each.row])) for each in rest.bad]
+        bad += (self._bad(*each) for each in reasons.items())
+        return Decoded(rows[rest.rows], rest.columns, sorted(bad, key=lambda e: e.row), len(self))
+
+    def _decode(self, type: EventType, wanted: Predicate) -> Decoded:
         target, rows, bad = target_of(type), self.rows, []
         columns: list[pa.Array] | None
         self._report_rounding(target)

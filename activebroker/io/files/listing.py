@@ -15,6 +15,7 @@ from pathlib import Path
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.io.files.formats import by_name
+from activebroker.io.files.spark_commits import LOG, Commits
 
 log = logging.getLogger(__name__)
 _NUMBER = re.compile(r"([0-9]+)")
@@ -30,12 +31,13 @@ class Listing:
         self.path = Path(os.path.abspath(os.path.expanduser(text)))  # noqa: PTH100, PTH111
         self.is_pattern = bool(_PATTERN.search(text)) and status(self.path) is None
         self.root = self.path.parent
+        self._commits = Commits()
         if self.is_pattern:
             # The working directory, or another folder that exists, may have a bracket in its name.
             self.root = next(each for each in self.path.parents if _is_literal(each))
 
     def files(self, with_logs: bool = False) -> dict[str, os.stat_result]:
-        """In no order."""
+        """In no order. `with_logs`: also channels' logs, and what Spark has not committed."""
         found: dict[str, os.stat_result] = {}
         names = [self.path.name]
         if self.is_pattern:
@@ -50,8 +52,20 @@ class Listing:
                 found[name] = seen
         if not with_logs:
             refuse_logs(self.path, found)
+            if self.is_pattern or self.path.name not in found:
+                found = dict(self._committed(found))
         warn_of_folders(self.path, found)
         return found
+
+    def _committed(self, files: dict[str, os.stat_result]) -> Iterator[tuple[str, os.stat_result]]:
+        # A pattern may have matched the log itself.
+        names = {f"{self.root}/{each}": each for each in files if f"/{LOG}/" not in f"/{each}"}
+        verdicts = self._commits.verdicts(names, _versions, lambda path: Path(path).read_bytes())
+        for path, name in names.items():
+            if path not in verdicts:
+                yield name, files[name]
+            elif verdicts[path] and (seen := status(path)):  # it may have grown until its commit
+                yield name, seen
 
     def _below(self, folder: str) -> Iterator[tuple[str, os.stat_result]]:
         """Without hidden files, and those such as `_SUCCESS` that Spark and Hadoop leave."""
@@ -63,6 +77,13 @@ class Listing:
                 yield from self._below(f"{folder}/{entry.name}")
             elif (seen := status(entry.path)) is not None and stat.S_ISREG(seen.st_mode):
                 yield f"{folder}/{entry.name}", seen
+
+
+def _versions(folder: str) -> dict[str, object] | None:
+    if status(folder) is None:
+        return None
+    found = ((each.name, status(each.path)) for each in entries(Path(folder)))
+    return {name: (seen.st_size, seen.st_mtime_ns) for name, seen in found if seen}
 
 
 def shown(name: str | Path) -> str:

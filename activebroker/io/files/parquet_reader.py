@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from activebroker.events import EventType
 from activebroker.io.failures import reading
 from activebroker.io.files.compression import Damaged
+from activebroker.io.files.legacy_calendar import limits_of, shifted
 from activebroker.io.files.parquet_file import UNREADABLE, ParquetFile, distinct
 from activebroker.io.files.parquet_folders import with_values
 from activebroker.io.files.positions import Cursor
@@ -37,7 +38,8 @@ class ParquetReader(Reader):
             try:
                 self._file = ParquetFile(file)
                 self._parquet = self._file.parquet
-                self._groups = RowGroups(self._parquet)
+                self._limits = limits_of(self._parquet, self._file.schema)
+                self._groups = RowGroups(self._parquet, self._limits)
             except UNREADABLE as error:
                 raise _damage(error) from None
         self._group, self._end = -1, 0  # the current row group, and the row after it
@@ -105,7 +107,7 @@ class ParquetReader(Reader):
         batch = _restored(self._in_utc(batch, demand.type), demand.type)
         for key, value in constants.items():
             batch = batch.append_column(key, value.take(pa.repeat(0, len(batch))))
-        return Piece(Columns(batch, self._fields), size, False)
+        return Piece(Columns(batch, self._fields, shifted(batch, self._limits)), size, False)
 
     def _fetch(self, file: IOBase, demand: Demand) -> None:
         """Tell a remote file the needed columns of this row group, and of the next wanted ones."""

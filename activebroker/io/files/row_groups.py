@@ -9,6 +9,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from activebroker.events import EventType
+from activebroker.io.files.legacy_calendar import Limits
 from activebroker.io.files.reader import Demand
 from activebroker.log.pruning import may_match
 from activebroker.log.statistics import ColumnStatistics, Stored
@@ -20,7 +21,8 @@ _NANOSECONDS = {"milliseconds": 10**6, "microseconds": 10**3, "nanoseconds": 1}
 
 
 class RowGroups:
-    def __init__(self, parquet: pq.ParquetFile) -> None:
+    def __init__(self, parquet: pq.ParquetFile, limits: Limits) -> None:
+        self._limits = limits
         self._metadata, self._schema = parquet.metadata, parquet.schema_arrow
         paths = reversed(list(enumerate(parquet.reader.column_paths)))  # the first has the name
         self._columns = {path[0]: index for index, path in paths if len(path) == 1}
@@ -57,6 +59,8 @@ class RowGroups:
             return ColumnStatistics((name,), True, (), True, False)
         if not stated.has_min_max or (bounds := _bounds(stated, slot.family)) is None:
             return None
+        if key in self._limits and stated.min_raw < self._limits[key][0]:
+            return None  # a shifted value may stand for a wanted one
         has_nan = slot.family == "float"  # statistics do not tell; and it may be read as None
         has_none = has_none or (has_nan and slot.nullable)
         return ColumnStatistics((name,), False, bounds, has_none, has_nan)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -11,9 +11,11 @@ import xxhash
 
 from activebroker.core.errors import ConnectorFailed
 from activebroker.io.files.listing import is_found, refuse_logs
+from activebroker.io.files.spark_commits import LOG, Commits, logs_of
 from activebroker.io.objects.store import Bucket, Store
 
 _HIDDEN = re.compile(r"/(\.[^/]*|_(?![^/]*=[^/]*/)[^/]*)")  # but not a folder such as _date=1
+_OF_SPARK = re.compile(r"part-[0-9]+-[-0-9a-f]{36}[^/]*$")
 
 
 class Version(NamedTuple):
@@ -26,7 +28,7 @@ class Version(NamedTuple):
     id: bytes  # a hash of the others
 
 
-def pages(bucket: Bucket, store: Store) -> Iterator[list[Version]]:
+def pages(bucket: Bucket, store: Store, commits: Commits | None = None) -> Iterator[list[Version]]:
     """A request for each. An empty object has no records, and may only mark a folder."""
     path = bucket.url.path
     if path and not path.endswith("/"):
@@ -45,6 +47,8 @@ def pages(bucket: Bucket, store: Store) -> Iterator[list[Version]]:
             return False
         return not pattern or is_found(tuple(below[1:].split("/")), pattern)
 
+    logs: dict[str, dict[str, bytes]] = {}
+    held: dict[str, Version] = {}  # until the end, since their log may be on a later page
     with bucket.requesting(path):
         for page in store.list(root or None, chunk_size=1000):
             if any("/_delta_log/" in f"/{each['path']}" for each in page) and not pattern:
@@ -55,7 +59,29 @@ def pages(bucket: Bucket, store: Store) -> Iterator[list[Version]]:
                 )
             found = [_version(each) for each in page if each["size"] and is_wanted(each["path"])]
             refuse_logs(str(bucket.url), (each.key for each in found))
-            yield found
+            _note_logs(page, logs)
+            held |= {f"/{e.key}": e for e in found if logs or _OF_SPARK.search(e.key)}
+            yield [each for each in found if f"/{each.key}" not in held]
+    if not held:
+        return
+    for above in list(logs_of(f"/{root}"))[1:]:
+        with suppress(ConnectorFailed), bucket.requesting(path):  # it may be denied, as above
+            _note_logs(store.list(above[1:]).collect(), logs)
+
+    def read(key: str) -> bytes:
+        with bucket.requesting(key[1:]):
+            return bytes(store.get(key[1:]).bytes())
+
+    verdicts = (commits or Commits()).verdicts(held, logs.get, read)
+    yield [each for key, each in held.items() if verdicts.get(key, True)]
+
+
+def _note_logs(page: Iterable[Any], logs: dict[str, dict[str, bytes]]) -> None:
+    """Until the first commit, a log has only the marker of its folder."""
+    for each in page:
+        folder, log, name = f"/{each['path']}/".partition(f"/{LOG}/")
+        if log:
+            logs.setdefault(f"{folder}/{LOG}", {})[name[:-1]] = _version(each).id
 
 
 def _version(meta: Any) -> Version:

@@ -32,6 +32,7 @@ from activebroker.io.files.parquet_reader import ParquetReader
 from activebroker.io.files.positions import Cursor
 from activebroker.io.files.reader import NO_RECORDS, Demand, Options, Piece, Reader
 from activebroker.io.files.share import Share
+from activebroker.io.files.spark_commits import Commits
 from activebroker.io.files.text_reader import TextReader
 from activebroker.io.objects.ledger import ID, Ledger, ids
 from activebroker.io.objects.listing import Version, pages
@@ -66,6 +67,7 @@ class ObjectSource(MeasurableSource, ColumnarSource, DivisibleSource):
     def __init__(self, url: Url) -> None:
         super().__init__(url)
         self._bucket = Bucket(url)
+        self._commits = Commits()
         self._options = self._bucket.settings(ObjectOptions)
         self._predicate: Predicate = TRUE
         self._pool: ThreadPoolExecutor | None = None
@@ -171,7 +173,7 @@ class ObjectSource(MeasurableSource, ColumnarSource, DivisibleSource):
         """A step for each page, so that `read` returns soon."""
         ledger, asked, began = self._ledger, self._measured, time.time()
         listed: dict[bytes, Version] = {}
-        for number, page in enumerate(pages(self._bucket, self._store)):
+        for number, page in enumerate(pages(self._bucket, self._store, self._commits)):
             listed |= {each.id: each for each in page}
             if listed or number >= 10:  # else `open` reports a pattern that is misspelt
                 yield True

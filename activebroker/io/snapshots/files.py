@@ -95,11 +95,11 @@ class LocalFiles(Files):
 
     def __init__(self, name: str, url: Url) -> None:
         super().__init__(name, url)
-        self.options, self._listing = url.settings(Options), Listing(url.path)
+        self.options, self._root = url.settings(Options), Listing(url.path).root
 
     def splits(self, type: EventType) -> list[Split]:
         """Raises InvalidArgument if the path names nothing."""
-        listing, found = self._listing, []
+        listing, found = Listing(self.url.path), []
         if not ((files := listing.files()) or listing.path.is_dir()):
             raise InvalidArgument(f"Source {self.name!r} has no files at {self.url.path}.")
         for key in sorted(files, key=order_of(has_rotations(files))):
@@ -111,7 +111,7 @@ class LocalFiles(Files):
         return found
 
     def path(self, split: Split) -> Path:
-        return Path(self._listing.root, split.item.key)
+        return Path(self._root, split.item.key)
 
     def _openings(self, splits: Sequence[Split]) -> Iterator[Opening]:
         return map(self._opened, splits)
