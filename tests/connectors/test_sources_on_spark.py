@@ -231,3 +231,52 @@ def test_no_task_reads_it_all(name, spark, tmp_path, monkeypatch):
     found = frames["orders"].selectExpr("*", "spark_partition_id() AS task").toPandas()
     assert found[frame.columns].to_numpy().tolist() == frame.to_numpy().tolist()
     assert all(found.task.value_counts() < 0.7 * count)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_scan_passes_no_invalid_utf8(is_nested, spark, tmp_path):
+    column = pa.array(["é\ufffd".encode(), b"caf\xe9"]).view(pa.string())
+    if is_nested:
+        column = pa.StructArray.from_arrays([column, pa.array([1, 2])], ["zip", "floor"])
+        column = pa.ListArray.from_arrays([0, 1, 2], column)
+    cls = make_dataclass(
+        "Row", [("n", int), ("x", list[Address] if is_nested else str)], frozen=True
+    )
+    pq.write_table(table := pa.table({"n": [1, 2], "x": column}), path := tmp_path / "a.parquet")
+    with pytest.raises(Exception, match=r"field 'x'.*not UTF-8.*nativeScan"):
+        frames_of(path, cls)["orders"].collect()
+    spark.conf.set("spark.activebroker.nativeScan", "false")
+    try:
+        check_rows(path, cls, False)
+    finally:
+        spark.conf.unset("spark.activebroker.nativeScan")
+
+    def counted(fabric):
+        (rows := fabric.channel("rows", cls)).add_source(path)
+        rows.derive(Aggregate(Tumbling(9), time="n", count=Count())).add_sink(tmp_path / "n.jsonl")
+
+    run(counted, sinks=True)  # it does not need the field
+    assert json.loads((tmp_path / "n.jsonl").read_text())["count"] == 2
+    pq.write_table(table[:1], path)
+    check_rows(path, cls, True)
+    if not is_nested:
+        wanted = frames_of(path, cls)["orders"].where("x = 'a'")
+        assert "EqualTo(x,a)" in str(wanted._jdf.queryExecution().sparkPlan())
+
+
+def test_the_output_of_a_query_that_has_repeated_a_batch_in_the_legacy_calendar(spark, tmp_path):
+    (tmp_path / "in").mkdir()
+    pq.write_table(pa.table({"x": [date(1000, 1, 1), NOON.date()]}), tmp_path / "in/0.parquet")
+    own = spark.newSession()
+    own.conf.set("spark.sql.parquet.datetimeRebaseModeInWrite", "LEGACY")
+    own.conf.set("spark.sql.streaming.checkpointLocation", str(tmp_path))
+    writer = own.readStream.schema("x date").parquet(f"{tmp_path}/in").writeStream
+    for name in "ab":
+        for each in tmp_path.glob("out/_spark_metadata/*"):
+            each.unlink()
+        writer.trigger(availableNow=True).start(
+            f"{tmp_path}/out", queryName=name
+        ).awaitTermination()
+    assert len([*tmp_path.glob("out/*.parquet")]) == 2
+    frames = frames_of(tmp_path / "out", make_dataclass("Row", [("x", date)], frozen=True))
+    assert frames["orders"].collect() == [(NOON.date(),)] and frames.lost == {"orders": 1}

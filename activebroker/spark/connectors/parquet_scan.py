@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
 from pathlib import Path
@@ -29,6 +29,7 @@ from activebroker.spark.pipeline.rows import SEQ, SUPPLIER
 if TYPE_CHECKING:
     from pyspark.sql import Column, DataFrame, SparkSession
 
+SETTING = "spark.activebroker.nativeScan"
 MOST_ORDERED = 256  # files: Spark searches a map of them for each row
 UNDIVIDED = 4 << 20  # bytes of a file that Spark gives to one task, whatever its row groups are
 # Hadoop takes these for patterns, schemes or hidden files.
@@ -165,6 +166,34 @@ def scan(
         (seq + f.col("_metadata.row_index")).alias(SEQ),
     )
     return df.select(*header, *map(quoted, schema.names))
+
+
+def checked(df: DataFrame, channel: str, fields: Iterable[pa.Field]) -> DataFrame:
+    """Fails the job if these fields have a string that is not UTF-8, which no footer rules out.
+    It is a filter, since Spark skips no row groups by a computed column."""
+    from pyspark.sql import functions as f
+
+    is_old = df.sparkSession.version.startswith("3.")
+    test = "decode(CAST({0} AS BINARY), 'UTF-8') != {0}" if is_old else "NOT is_valid_utf8({0})"
+
+    def faults(value: str, arrow: pa.DataType) -> Iterator[str]:
+        if pa.types.is_struct(arrow):
+            for each in arrow:
+                yield from faults(f"{value}.{quoted(each.name)}", each.type)
+        elif pa.types.is_list(arrow):
+            yield from (f"exists({value}, e -> {e})" for e in faults("e", arrow.value_type))
+        elif arrow == pa.string():
+            yield test.format(value)
+
+    cases: Any = f
+    for field in fields:
+        if found := " OR ".join(faults(quoted(field.name), field.type)):
+            text = (
+                f"The field {field.name!r} in a Parquet file of {channel!r} has a string that is "
+                f"not UTF-8. To skip such rows as bad records, set {SETTING} to false in Spark."
+            )
+            cases = cases.when(f.expr(found), f.raise_error(text).cast("boolean"))
+    return df if cases is f else df.filter(cases.otherwise(True))
 
 
 def _by_file(paths: Sequence[Path], values: Sequence[object]) -> Column:

@@ -90,6 +90,8 @@ class Sources:
         if (schema := self._scan_schema) is not None:
             suppliers = [snapshot.name for snapshot, _ in self._parts] if ordered else None
             if (df := parquet_scan.scan(self._session, schema, self._paths, suppliers)) is not None:
+                needed = names_of(parsed_type(self._type, demand.fields if demand else None))
+                df = parquet_scan.checked(df, self._channel, map(schema.field, needed))
                 return Rows(self._channel, df, self._type)
         df = self._read(self._reader.events, row_schema(self._type), demand)
         return Rows(self._channel, df, self._type, ours=True)
@@ -126,6 +128,8 @@ class Sources:
     def _scan_schema(self) -> pa.Schema | None:
         """None unless Spark's scan gives our rows, and divides them among tasks."""
         paths, type = self._paths, self._type
+        if self._session.conf.get(parquet_scan.SETTING, "true").lower() == "false":
+            return None
         if not (0 < len({*paths}) == len(self._parts) and parquet_scan.may_scan(type, paths)):
             return None
         if (first := parquet_scan.footer_of(type, paths[0])) is None:
