@@ -73,7 +73,7 @@ class Assembly:
         type = branches[0].type
         schema = row_schema(type, names := names or names_of(type))
         schema = schema if header else pa.schema(list(schema)[len(HEADER) :])
-        df = united(self.run(each, names, schema) for each in branches)
+        df = by_input([(each, self.run(each, names, schema)) for each in branches])
         return Rows(branches[0].channel, df, type, ours=True)
 
     def whole(self, rows: Rows, names: Names) -> Rows:
@@ -141,7 +141,7 @@ class Assembly:
         if rows is not None and (BUCKET in rows.df.columns or _has_columns(rows, step, division)):
             df = _divided(rows, names[0], step, division, buckets)
             return shuffled(told(df, division, not rows.ours), division), rows.ours
-        parts: list[DataFrame] = []
+        parts: list[tuple[Pending, DataFrame]] = []
         for inlet, (branches, own) in enumerate(zip(parents, names, strict=True)):
             fields = list(row_schema((step.inlets or [step])[inlet].input, own))[len(HEADER) :]
             fields = [e.with_name(f"{inlet}:{e.name}") if step.inlets else e for e in fields]
@@ -149,9 +149,17 @@ class Assembly:
             selects = division.aligned and division.tells and step.link.envelope.tracking
             wanted = step.predicate.to_json() if selects else ""
             target = Target(step.link, division, inlet, buckets, wanted)
-            parts += (self.run(each, own, schema, (step, target)) for each in branches)
-        df = united(parts)
+            parts += ((each, self.run(each, own, schema, (step, target))) for each in branches)
+        df = by_input(parts)
         return shuffled(told(df, division, False) if stamp_fields(division) else df, division), True
+
+
+def by_input(parts: list[tuple[Pending, DataFrame]]) -> DataFrame:
+    """The union of the rows of some branches. A checkpoint knows sources and states only by their
+    places in the plan, so in a query these must not depend on the order of a step's parents."""
+    if parts[0][1].isStreaming:
+        parts = sorted(parts, key=lambda e: (e[0].inputs, [s.link.name for s in e[0].steps]))
+    return united(df for _, df in parts)
 
 
 def united(frames: Iterable[DataFrame]) -> DataFrame:

@@ -45,6 +45,7 @@ class Rows:
     ours: bool = False
     rest: Branches = ()
     conditions: tuple[str | None, list[str]] | None = None  # if they are known; see `assembly`
+    inputs: tuple[str, ...] = ()  # of which native steps have made them
 
     @classmethod
     def given(
@@ -142,6 +143,13 @@ class Pending:
     @property
     def channel(self) -> str:
         return self.rows.channel if self.rows else self.steps[-1].link.name
+
+    @property
+    def inputs(self) -> tuple[str, ...]:
+        """The sorted names of the inputs that it reads."""
+        if isinstance(before := self.before, Rows):
+            return before.inputs or (before.channel,)
+        return tuple(sorted(name for own in before for each in own for name in each.inputs))
 
     @property
     def session(self) -> SparkSession:

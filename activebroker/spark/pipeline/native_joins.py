@@ -22,6 +22,7 @@ from activebroker.spark.pipeline.rows import names_of
 from activebroker.spark.pipeline.shuffle import time_in_sql
 from activebroker.spark.pipeline.steps import Step
 from activebroker.windows.join import MAX_EVENTS, IntervalJoin
+from activebroker.windows.joins.results import LAST_TIMES
 
 _KEYS = pa.int64(), pa.string(), pa.date32(), pa.bool_()
 
@@ -63,7 +64,8 @@ def joined(step: Step, sides: list[Rows]) -> Rows | None:
     fields = [[quoted(f"e{n}", key) for key in each.keys or ()] for n, each in enumerate(inlets)]
     on = [*map("{} = {}".format, *fields), "s0 = s1"]
     on.append(f"try_subtract(t{1 - kept}, t{kept}) BETWEEN {low} AND {high}")
-    time = f"IF(t{1 - kept} IS NULL, {_sum(f't{kept}', max(high, 0))}, greatest(t0, t1))"
+    until = f"least({_sum(f't{kept}', max(high, 0))}, {LAST_TIMES[scale.kind]}L)"
+    time = f"IF(t{1 - kept} IS NULL, {until}, greatest(t0, t1))"
     if scale.kind == "timestamp":
         naive = f"TIMESTAMP_NTZ '1970-01-01' + INTERVAL '0.000001' SECOND * {time}"
         time = naive if scale.zone is None else f"timestamp_micros({time})"

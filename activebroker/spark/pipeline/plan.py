@@ -6,7 +6,7 @@ A step is native where `apply` needs no Python for it. Other steps are gathered,
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from copy import copy
 from dataclasses import dataclass, replace
 from functools import cache, partial
@@ -17,7 +17,7 @@ from activebroker.core.errors import ActiveBrokerError
 from activebroker.spark.dataframe.frame import Frame, column, quoted, schema_of
 from activebroker.spark.dataframe.lifted import presented
 from activebroker.spark.pipeline.apply import applied
-from activebroker.spark.pipeline.assembly import Assembly, united
+from activebroker.spark.pipeline.assembly import Assembly, by_input
 from activebroker.spark.pipeline.chain import FAILURE
 from activebroker.spark.pipeline.division import Setting
 from activebroker.spark.pipeline.inputs import Branches, Pending, Rows, numbered, row_schema
@@ -103,7 +103,7 @@ class Plan:
     def failures(self, channel: str) -> DataFrame:
         """The rows on which a step has failed, or those of an input that do not fit its type."""
         assembly, branches = self._assembly(), self._planned(channel, False, False)
-        return united(assembly.run(each, names_of(each.type), FAILURE) for each in branches)
+        return by_input([(e, assembly.run(e, names_of(e.type), FAILURE)) for e in branches])
 
     def _plan(self, channel: str, ordered: bool, native: bool) -> Branches:
         """`ordered`: a step below needs the header. `native`: this one may be Spark's own, or be
@@ -112,7 +112,8 @@ class Plan:
             return (Pending(self._inputs[channel](ordered)),)
         make = self._native_of_several if step.inlets else self._native
         if native and (rows := make(step, ordered)) is not None:
-            return (Pending(rows),)
+            inputs = sorted(each for each in self._above(channel) if each not in self._steps)
+            return (Pending(replace(rows, inputs=tuple(inputs))),)
         if step.link.division is None and not step.lookups:
             return tuple(e for own in step.inlets or [step] for e in self._after(own, ordered))
         parents = tuple(self._after(each, True) for each in step.inlets)
@@ -120,6 +121,12 @@ class Plan:
         for each in step.halves if native and step.halves else [step]:
             parents = ((Pending(parents, (each,)),),)
         return parents[0]
+
+    def _above(self, channel: str) -> Iterator[str]:
+        if (step := self._steps.get(channel)) is not None:
+            for each in step.inlets or [step]:
+                yield each.parent
+                yield from self._above(each.parent)
 
     def _after(self, step: Step, ordered: bool) -> Branches:
         """The events of a step without state, which runs in Python."""
@@ -136,6 +143,9 @@ class Plan:
             return None
         if step.link.division is not None:
             return None if any(each.rest for each in sides) else joined(step, sides)
+        nested = (e for name, own in self._steps.items() if own.inlets for e in self._above(name))
+        if sides[0].df.isStreaming and step.link.name in nested:
+            return None  # the union below sorts these branches among its own
         parts, rest = [], list[Pending]()
         for rows, branch in zip(sides, step.inlets, strict=True):
             supplier = f.concat(f.lit(branch.link.prefix), rows.supplier).alias(SUPPLIER)
@@ -143,7 +153,8 @@ class Plan:
             rest += (each.then(branch) for each in rows.rest)
         if len({each.ours for each in sides}) > 1 or len({str(each.dtypes) for each in parts}) > 1:
             return None
-        return Rows(step.link.name, united(parts), step.output, sides[0].ours, tuple(rest))
+        df = by_input([*zip(map(Pending, sides), parts, strict=True)])
+        return Rows(step.link.name, df, step.output, sides[0].ours, tuple(rest))
 
     def _native(self, step: Step, ordered: bool) -> Rows | None:
         envelope, division = step.link.envelope, step.link.division

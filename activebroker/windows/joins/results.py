@@ -26,7 +26,7 @@ from activebroker.windows.joins.segment import AT_ONCE, LAST, Segment, concat
 from activebroker.windows.joins.side import Side
 from activebroker.windows.output import Column, Output, time_values
 
-_LAST = {"timestamp": CALENDAR[1], "int": LAST - 1, "publication": LAST - 1}
+LAST_TIMES = {"timestamp": CALENDAR[1], "int": LAST - 1, "publication": LAST - 1}
 
 
 class Sources:
@@ -119,7 +119,7 @@ class Results:
 
     def _array(self, times: Sequence[Time]) -> Times:
         """Times, cut off where their type ends."""
-        if times[-1] > (last := _LAST.get(self._scale.kind, math.inf)):
+        if times[-1] > (last := LAST_TIMES.get(self._scale.kind, math.inf)):
             times = [min(each, last) for each in times]
         return np.array(times, self._scale.dtype)
 
@@ -144,7 +144,7 @@ class Results:
             add(sides, shown, self._cut_off(ranks[some]), numbers[some])
 
     def _cut_off(self, times: Times) -> Times:
-        last = _LAST.get(self._scale.kind, math.inf)
+        last = LAST_TIMES.get(self._scale.kind, math.inf)
         return np.minimum(times, last) if times[-1] > last else times
 
     def _add_columns(
