@@ -80,6 +80,16 @@ def leaves(array: pa.Array) -> Iterator[pa.Array]:
         yield from leaves(part)
 
 
+def rows_of(array: pa.Array, find: Callable[[pa.Array], list[int]]) -> list[int]:
+    """The rows that have the values whose places `find` gives for each leaf in turn."""
+    if not fields_of(array.type):
+        return find(storage(array))
+    rows = [row for part in parts(array) for row in rows_of(part, find)]
+    if rows and not pa.types.is_struct(storage_type(array.type)):
+        rows = np.searchsorted(np.cumsum(sizes(array).to_numpy()), rows, "right").tolist()
+    return rows
+
+
 def with_leaves(
     array: pa.Array, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]
 ) -> pa.Array:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
@@ -134,7 +135,9 @@ class Columns(Parsed):
         if not reasons:
             return self._decode(type, wanted)
         rows = np.delete(self.rows, list(reasons))
-        rest = Columns(self.batch.take(rows), self._fields).decode(type, wanted)
+        gaps = pairwise([-1, *sorted(reasons), len(self)])  # `take` refuses views of strings
+        batch = pa.concat_batches([self.batch[before + 1 : end] for before, end in gaps])
+        rest = Columns(batch, self._fields).decode(type, wanted)
         bad = [replace(each, row=int(rows[each.row])) for each in rest.bad]
         bad += (self._bad(*each) for each in reasons.items())
         return Decoded(rows[rest.rows], rest.columns, sorted(bad, key=lambda e: e.row), len(self))

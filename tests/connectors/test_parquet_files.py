@@ -251,3 +251,17 @@ def test_a_time_that_microseconds_cannot_hold_is_one_bad_record(name, zone, coun
     pq.write_table(table, path := tmp_path / "a.parquet")
     found = read(path, cls=make_dataclass("At", [(name, Wide.__annotations__[name])], frozen=True))
     assert (len(found.events), len(found.bad)) == (1, 1)
+
+
+@pytest.mark.parametrize("cls", [Row, JSON])
+@pytest.mark.parametrize("form", ["string", "large_string", "string_view", "dictionary"])
+def test_a_string_that_is_not_utf8_is_a_bad_record(form, cls, tmp_path):
+    texts = pa.array([b"\xff", "é".encode(), b"caf\xe9", b""]).view(pa.string())
+    texts = texts.dictionary_encode() if form == "dictionary" else texts.cast(form)
+    pq.write_table(
+        table := pa.table({"n": range(4), "text": texts}), path := tmp_path / "a.parquet"
+    )
+    found = read(path, cls=cls)
+    assert [seq for _, seq, _ in found.events] == [1, 3] and len(found.bad) == 2
+    pq.write_table(table[:1], path)
+    assert len(read(path, cls=cls).bad) == 1

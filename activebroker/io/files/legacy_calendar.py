@@ -7,17 +7,15 @@ the writer's time zone, which old files do not even name. So they are refused, n
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from activebroker.records.nesting import fields_of, leaf_types, parts, sizes, storage
-from activebroker.records.spans import Ints
+from activebroker.records.nesting import leaf_types, rows_of
 from activebroker.records.table_shapes import SPARK_SCHEMA
 
-REASON = (
+SHIFTED = (
     "Spark has written this old date or time in its legacy calendar, which shifts it. Copy the "
     "file with Spark, with spark.sql.parquet.datetimeRebaseModeInWrite and "
     "spark.sql.parquet.int96RebaseModeInWrite set to CORRECTED"
@@ -53,22 +51,14 @@ def limits_of(parquet: pq.ParquetFile, schema: pa.Schema) -> Limits:
     return {name: own for name, own in found.items() if any(own)}
 
 
-def shifted(batch: pa.RecordBatch, limits: Limits) -> dict[str, dict[int, str]]:
-    """By column, the rows with such values, each with the reason."""
-    return {
-        name: dict.fromkeys(_rows(batch[name], iter(own)).tolist(), REASON)
-        for name, own in limits.items()
-        if name in batch.schema.names
-    }
+def shifted(column: pa.Array, limits: list[int | None]) -> list[int]:
+    """The rows with such values."""
+    remaining = iter(limits)
 
+    def places(leaf: pa.Array) -> list[int]:
+        if (limit := next(remaining)) is None:
+            return []
+        numbers = leaf.view(f"int{leaf.type.bit_width}").fill_null(0).to_numpy()
+        return [*np.flatnonzero(numbers < limit).tolist()]
 
-def _rows(column: pa.Array, limits: Iterator[int | None]) -> Ints:
-    if fields_of(column.type):
-        rows = np.concatenate([_rows(each, limits) for each in parts(column)])
-        if pa.types.is_struct(storage(column).type):
-            return rows
-        return np.searchsorted(np.cumsum(sizes(column).to_numpy()), rows, "right")
-    if (limit := next(limits)) is None:
-        return np.empty(0, np.int64)
-    numbers = (leaf := storage(column)).view(f"int{leaf.type.bit_width}")
-    return np.flatnonzero(numbers.fill_null(0).to_numpy() < limit)
+    return rows_of(column, places)

@@ -9,9 +9,10 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from activebroker.events import EventType
+from activebroker.events.columns.scalars import Str
 from activebroker.io.failures import reading
 from activebroker.io.files.compression import Damaged
-from activebroker.io.files.legacy_calendar import limits_of, shifted
+from activebroker.io.files.legacy_calendar import SHIFTED, limits_of, shifted
 from activebroker.io.files.parquet_file import UNREADABLE, ParquetFile, distinct
 from activebroker.io.files.parquet_folders import with_values
 from activebroker.io.files.positions import Cursor
@@ -22,11 +23,13 @@ from activebroker.io.files.stand_ins import restored, restored_field
 from activebroker.io.files.text_reader import about
 from activebroker.log.pruning import may_match
 from activebroker.records import Columns, column_names
-from activebroker.records.target import parsed_type, target_of
+from activebroker.records.nesting import rows_of
+from activebroker.records.target import parsed_type, resumed, target_of
 from predicate_extract.algebra.projection import Projection, covers
 
 FIRST_ROWS, MOST_ROWS = 16, 1 << 16  # of a batch
 FETCHED = 16 << 20  # bytes of small row groups that are fetched together
+_NOT_UTF8 = "it has a string that is not UTF-8. Write the file in UTF-8, or with a column of bytes"
 
 
 class ParquetReader(Reader):
@@ -104,10 +107,21 @@ class ParquetReader(Reader):
         if len(set(names := batch.schema.names)) < len(names):
             batch = batch.rename_columns(distinct(names))
         batch = batch.slice(offset - first, None if self._stop is None else self._stop - offset)
+        refused = {name: self._refused(name, batch[name]) for name in batch.schema.names}
         batch = _restored(self._in_utc(batch, demand.type), demand.type)
         for key, value in constants.items():
             batch = batch.append_column(key, value.take(pa.repeat(0, len(batch))))
-        return Piece(Columns(batch, self._fields, shifted(batch, self._limits)), size, False)
+        return Piece(Columns(batch, self._fields, refused), size, False)
+
+    def _refused(self, name: str, column: pa.Array) -> dict[int, str]:
+        """The rows with wrong values that Arrow reads without a word, and the reasons."""
+        limits = self._limits.get(name)
+        found = dict.fromkeys(shifted(column, limits) if limits else (), SHIFTED)
+        try:
+            column.validate(full=True)
+        except pa.ArrowInvalid:
+            found |= dict.fromkeys(rows_of(column, _not_utf8), _NOT_UTF8)
+        return found
 
     def _fetch(self, file: IOBase, demand: Demand) -> None:
         """Tell a remote file the needed columns of this row group, and of the next wanted ones."""
@@ -138,6 +152,11 @@ class ParquetReader(Reader):
         if self._file.schema.names == self._parquet.schema_arrow.names:  # else two share a name
             type = type.project(self._fields)
         return self._file.leaves(column_names(type, self._file.schema.names)) or None
+
+
+def _not_utf8(leaf: pa.Array) -> list[int]:
+    texts = resumed(lambda each: each.as_py(), leaf, False) if Str().accepts(leaf.type) else ()
+    return [place for place, text in enumerate(texts) if text is False]
 
 
 def _restored(batch: pa.RecordBatch, type: EventType) -> pa.RecordBatch:
