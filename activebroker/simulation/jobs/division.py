@@ -36,6 +36,8 @@ def with_division(scenario: Scenario, features: Collection[Feature]) -> Scenario
         add("move sink", pick((0, 1, 1, 2)))
     if Feature.SHARDS in features:
         job = replace(job, links=_in_shards(rng, job.links))
+        # As with any aligned filter: the oracle has one watermark for all numbered batches.
+        job = replace(job, keeps=job.keeps or (job.numbered and job.links[-1].kind in ALIGNED))
         if job.shards and job.links[-1].shards:
             job = replace(job, follows=rng.random() < 0.7)
         add("move shards", pick((0, 1, 1, 2)))
