@@ -271,6 +271,7 @@ class RequestQueue:
                 continue
             if (obstacle := waiting.obstacle()) is None:
                 waiting.held_since = None
+                self.go_on()  # the obstacle may have ended by time alone
             # The refusal of another change may have let it run.
             elif since + waiting.patience < self._context.now and waiting in self._queue:
                 self._queue.remove(waiting)

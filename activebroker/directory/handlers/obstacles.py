@@ -5,12 +5,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.engine.context import Context
 from activebroker.directory.engine.request_queue import RequestQueue
 from activebroker.directory.handlers import reopenings
 from activebroker.directory.handlers.membership import Membership
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
+from activebroker.directory.handlers.switch_floors import lineage
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.names import serving
 from activebroker.directory.model.parts import SUPPLIER
@@ -96,7 +98,20 @@ class Obstacles:
             or self._of_family(body, channel)
             or self._of_source(body, channel)
             or self._of_supplier(body, channel)
+            or self._of_review(body, channel)
         )
+
+    def _of_review(self, body: ChangeRequest, channel: Channel) -> str | None:
+        """A switch is refused while a filter repeats, which is brief unless a device is away."""
+        if isinstance(body, SwitchChannel):
+            since = self._context.now - ORDER_TIMEOUT / 2
+            for each in (
+                *lineage(channel),
+                *lineage(self._context.graph.channels.get(body.to, channel)),
+            ):
+                if each.recovery.repeats and each.recovery.restarted > since:
+                    return f"The filter of channel {each.name!r} is still recovering"
+        return None
 
     def _of_restart(self, body: ChangeRequest, channel: Channel) -> str | None:
         other = replaced_by(self._context.graph, body) if isinstance(body, Derive) else None

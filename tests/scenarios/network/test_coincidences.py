@@ -124,7 +124,8 @@ def test_a_subscription_stays_if_the_start_of_its_filter_cannot_be_stored():
     assert before.traces == ["0", "1", "2"]
 
 
-def test_a_switch_does_not_wait_for_a_review_that_is_queued_behind_it():
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_a_switch_lets_the_review_of_a_restarted_filter_go_first(monkeypatch, is_slow):
     scene = Scene()
     source, _silent = scene.supplier("east", "A"), scene.supplier("east", "B")
     scene.ask("west", Derive("x", "y", packed(FilterSpec.of(Chosen)), "atlanta", "west"))
@@ -133,9 +134,12 @@ def test_a_switch_does_not_wait_for_a_review_that_is_queued_behind_it():
     scene.net.run_for(1)
     scene.net.kill("atlanta")
     scene.net.run_until(lambda: "atlanta" not in scene.directory.members)
-    with pytest.raises(SwitchInterrupted, match="still recovering"):
-        scene.switch(before, "x")
-    scene.net.run_for(10)
+    if is_slow:
+        with monkeypatch.context() as patch:
+            patch.setattr(scene.directory._watermarks, "told", lambda *_: None)
+            with pytest.raises(SwitchInterrupted, match="still recovering"):
+                scene.switch(before, "x")
+        scene.net.run_for(10)
     after = scene.switch(before, "x")
     publish(source, (3, 1))
     scene.settle()
