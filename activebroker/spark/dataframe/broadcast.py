@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Hashable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import lru_cache, partial, wraps
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -38,6 +40,23 @@ def shipped(pins: dict[str, Pin], session: SparkSession | None) -> Shipped | Non
     context = session.sparkContext
     found = tuple(context._pickled_broadcast_vars)
     return Shipped(pins and context.broadcast(pins), found) if pins or found else None
+
+
+@contextmanager
+def loadable_broadcasts() -> Iterator[None]:
+    """Let the driver unpickle the broadcasts of filters that it has just packed, as tasks do."""
+    import pyspark
+
+    context = getattr(getattr(pyspark, "SparkContext", None), "_active_spark_context", None)
+    with ExitStack() as undo:
+        for each in () if context is None else context._pickled_broadcast_vars:
+            registry, id = (
+                sys.modules[type(each).__module__]._broadcastRegistry,
+                each._jbroadcast.id(),
+            )
+            registry[id] = each
+            undo.callback(registry.pop, id, None)
+        yield
 
 
 def with_tables(tables: Any, run: Callable[..., Iterator[T]]) -> Callable[..., Iterator[T]]:

@@ -22,6 +22,7 @@ from activebroker.filters.keyed import scale_of, watermark_of
 from activebroker.filters.shipping.partitioning import needs_ticks
 from activebroker.node.execution.executor import python_runner
 from activebroker.protocol.stage_spec import StageSpec
+from activebroker.spark.dataframe.broadcast import loadable_broadcasts
 from activebroker.spark.pipeline.rows import AT, SEQ, SUPPLIER, TIE, TIME
 from activebroker.windows.grid import Grid
 
@@ -108,6 +109,7 @@ def refuse(name: str, why: str, remedy: str) -> NoReturn:
     raise InvalidFilter(f"Step {name!r} cannot run on Spark: {why}. {remedy}.", channel=name)
 
 
+@loadable_broadcasts()
 def by_keys(
     name: str, spec: FilterSpec | None, envelope: Envelope, key: bytes, setting: Setting
 ) -> Division:

@@ -469,3 +469,31 @@ def test_a_window_stays_native_above_steps_and_a_sink_in_order(spark, tmp_path, 
     expected = run_pipeline(steps, {"sales": sales(0)})["out"].contents
     assert [*map(json.loads, path.read_text().splitlines())] == [*map(asdict, expected)]
     assert frames.written == dict.fromkeys(frames.written, len(expected))
+
+
+def test_steps_with_state_read_broadcasts(spark):
+    wanted = spark.sparkContext.broadcast({"0x2", "0x3"})
+    df = spark.createDataFrame([(n, "a", n) for n in range(5)], COLUMNS)
+
+    def is_wanted(sale):
+        return hex(sale.n) in wanted.value
+
+    class Second(ab.KeyedFilter):
+        key, seen = "card", 0
+
+        def enqueue(self, event):
+            self.seen += is_wanted(event.content)
+            if self.seen == 2 and is_wanted(event.content):
+                super().enqueue(event)
+
+    window = Aggregate(Tumbling(10), key="card", time="at", where=is_wanted, n=Sum("n"))
+
+    def pipeline(fabric):
+        all = fabric.channel("sales", Sale)
+        all.derive(Second, name="second")
+        all.derive(window, name="sum")
+
+    frames = run(pipeline, {"sales": df})
+    found = frames["second"], frames["sum"], apply(df, Second, order_by="at"), apply(df, window)
+    assert [[row.n for row in each.collect()] for each in found] == [[3], [5]] * 2
+    assert [row.content.n for row in apply_each(df, {"rule": is_wanted}).collect()] == [2, 3]
