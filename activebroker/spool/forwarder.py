@@ -237,18 +237,20 @@ class Forwarder:
         offered = syncing = self.sent
         due, repeats = 0.0, min(lane.offered, self._limit())
         while True:
-            is_closed, self.sent = isinstance(feed.error, Closed), feed.backlog.start
+            error, self.sent = feed.error, feed.backlog.start  # once: the node's thread sets it
             if synced is not None and synced.done():
                 synced.result()
                 synced = None
                 self._retry.reset()
                 self._acknowledged(feed, syncing)
-            if is_closed:  # a later channel of its name is not to get these
+            if isinstance(error, Closed):  # a later channel of its name is not to get these
                 lane.note(closed=True, logged=False, awaits=True)
                 yield from self._result(host.sync(feed.outlet))
                 lane.account_for(self.sent)
                 lane.store()
-            self._check(feed)
+            self._check(None)
+            if error is not None:
+                raise error
             record, limit = lane.record, self._limit()
             if (record.type, record.offer) != (self._opened.type, self._opened.offer):
                 return

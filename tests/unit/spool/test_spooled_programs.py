@@ -26,6 +26,7 @@ from activebroker.io import Context, Url
 from activebroker.log import tail
 from activebroker.runtime.spool import thread
 from activebroker.spool import forwarder
+from activebroker.spool.forwarder import Forwarder
 
 
 @dataclass(frozen=True)
@@ -426,10 +427,24 @@ def test_a_wrong_key_is_reported_and_loses_nothing(hub, caplog):
     assert hub.logged() == [0, 1, 2]
 
 
-def test_events_for_a_closed_channel_wait_for_the_next_one(hub, caplog):
+@pytest.mark.parametrize("while_storing", [False, True])
+def test_events_for_a_closed_channel_wait_for_the_next_one(hub, caplog, monkeypatch, while_storing):
+    acknowledged, storing = Forwarder._acknowledged, []
+
+    def until_closed(self, feed, seq):
+        is_first = (self.lane.record.cursor, seq) == (0, 1)
+        acknowledged(self, feed, seq)
+        if while_storing and is_first:
+            storing.append(seq)
+            until(lambda: feed.error, "the channel is closed", 10)
+
+    monkeypatch.setattr(Forwarder, "_acknowledged", until_closed)
     with hub.device() as fabric:
         publish(supplier := pump(fabric), [0])
-        supplier.flush(acknowledged=True)
+        if while_storing:
+            until(lambda: storing, "the event is acknowledged")
+        else:
+            supplier.flush(acknowledged=True)
         hub.channel.close()
         until(lambda: "stay in its spool" in caplog.text, "it is reported")
         publish(supplier, [1])
