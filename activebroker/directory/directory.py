@@ -511,7 +511,8 @@ class Directory:
         """Called several times a second, with the peers that are about to be declared dead."""
         self.context.start_clock()
         self._membership.suspects.review(silent)
-        self._queue.expire()
+        if self._queue.expire():
+            self._queue.go_on()
         self._scheduler.review()
         self._closings.review()
         self._expected_sinks.review()

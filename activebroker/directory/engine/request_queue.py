@@ -264,14 +264,15 @@ class RequestQueue:
                 held.add(turn.lane)
         return None
 
-    def expire(self) -> None:
-        """Refuse the changes that their obstacles have held up for too long."""
+    def expire(self) -> bool:
+        """Refuse the changes that their obstacles have held up for too long. Returns whether an
+        obstacle has ended, which time alone can bring about."""
+        is_freed = False
         for waiting in list(self._queue):
             if (since := waiting.held_since) is None:
                 continue
             if (obstacle := waiting.obstacle()) is None:
-                waiting.held_since = None
-                self.go_on()  # the obstacle may have ended by time alone
+                waiting.held_since, is_freed = None, True
             # The refusal of another change may have let it run.
             elif since + waiting.patience < self._context.now and waiting in self._queue:
                 self._queue.remove(waiting)
@@ -284,6 +285,7 @@ class RequestQueue:
                 )
                 if waiting.lane is not None:
                     self.go_on()
+        return is_freed
 
     def _resume(
         self,
