@@ -117,10 +117,11 @@ class Derivations:
         body: Derive,
         is_parked: Callable[[Derived], bool] = lambda _: False,
         starts: bool = True,
+        at_brokers: bool = False,
     ) -> Change[ChannelInfo]:
         """Derive a channel, or find the one that an equal request has derived. A log, sink or table
-        `starts` the replays above it."""
-        derive = partial(self._derive, is_parked=is_parked, starts=starts)
+        `starts` the replays above it. `at_brokers` keeps a partitioner away from the suppliers."""
+        derive = partial(self._derive, is_parked=is_parked, starts=starts, at_brokers=at_brokers)
         if body.shard is not None and body.partitioning is not None:
             return self._in_shards(body, body.shard, partial(derive, starts=False), starts)
         if body.pool is not None:
@@ -196,7 +197,11 @@ class Derivations:
             self._pools.release(pool)
 
     def _derive(
-        self, body: Derive, is_parked: Callable[[Derived], bool], starts: bool = True
+        self,
+        body: Derive,
+        is_parked: Callable[[Derived], bool],
+        starts: bool = True,
+        at_brokers: bool = False,
     ) -> Change[ChannelInfo]:
         request, right = body, right_of(self._context.invited, body.node, body.envelope.author)
         if body.envelope.table is not None:
@@ -257,15 +262,16 @@ class Derivations:
             (other := graph.channels.get(name)) is not None
             and other is not known
             and not other.closed
-        ):
-            return (yield from self._derive(request, is_parked, starts))  # another took the name
+        ):  # another took the name
+            return (yield from self._derive(request, is_parked, starts, at_brokers))
         for source in sources.values():
             yield from gather_shards(self._context, self._wiring, source)
         inputs = {each: Input(source, replays.get(each)) for each, source in sources.items()}
         places = body.node, body.at, *(body.partitioning.brokers if body.partitioning else ())
         spoken = [self._members[each].protocols[1] for each in places if each in self._members]
         protocol = min([self._context.protocol, *spoken])
-        plan = plan_for(graph, body, name, inputs, right, self._context.records.durable, protocol)
+        at_brokers |= self._context.records.durable
+        plan = plan_for(graph, body, name, inputs, right, at_brokers, protocol)
         child = yield from deploy(self._context, self._wiring, self._placement, plan)
         if body.at != asked:
             child.placement.asked, child.placement.instead = asked, f"{asked!r} has not come back."

@@ -486,7 +486,8 @@ class Applier:
                 continue
             at = places.of(step) if known is None else known.placement.asked
             body = _derivation(new, places, step, at)
-            yield from self.derivations.derive(body, self.upgrades.is_parked, starts=False)
+            how = {"starts": False, "at_brokers": new.place is not None}
+            yield from self.derivations.derive(body, self.upgrades.is_parked, **how)
             for channel in self._derived([step.name]) if known is None else ():
                 places.note(step, channel)
             self.context.recorder.declare(step.name)

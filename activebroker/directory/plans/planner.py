@@ -50,7 +50,7 @@ def plan_for(
     name: str,
     inputs: Mapping[str, Input],
     right: str,
-    durable: bool,
+    at_brokers: bool,
     protocol: int,
 ) -> Plan:
     """The plan of the new channel `name`. `inputs` are by parent. The fabric and the places that
@@ -73,7 +73,7 @@ def plan_for(
     )
     plan = [Step(name, role, (parent.name,), body.at, body.envelope.output, definition)]
     if body.partitioning is not None:
-        at = _place_of_partitioner(body, parent, durable)
+        at = _place_of_partitioner(body, parent, at_brokers)
         # A supplier of the protocol before may come at any time.
         column_hash = protocol >= COLUMN_HASH and at != SUPPLIER
         has_one_order = body.envelope.shared or body.envelope.alignment is not None
@@ -114,9 +114,9 @@ def _on_key_groups(
     return [first, *groups, _fed_by(groups, replace(step, role=PartRole(part)))]
 
 
-def _place_of_partitioner(body: Derive, parent: Channel, durable: bool) -> str:
-    """Where the events are; but a restart would lose the parcels of one at the suppliers, and
-    a device cannot run one."""
+def _place_of_partitioner(body: Derive, parent: Channel, at_brokers: bool) -> str:
+    """Where the events are; but a device cannot run one. A restart would lose the parcels of one at
+    the suppliers, and it cannot change with other steps: hence `at_brokers`."""
     if body.pool is not None:  # only its actors need have the filter's packages
         return body.at
     if body.branches or body.partial or (parent.root.devices and not parent.recovers):
@@ -124,7 +124,7 @@ def _place_of_partitioner(body: Derive, parent: Channel, durable: bool) -> str:
     if isinstance(parent, Log):
         return parent.home
     is_one = body.envelope.shared or body.envelope.alignment is not None
-    return body.at if is_one or (durable and not parent.recovers) else _beside(parent, body.at)
+    return body.at if is_one or (at_brokers and not parent.recovers) else _beside(parent, body.at)
 
 
 def _beside(parent: Channel, otherwise: str) -> str:

@@ -16,7 +16,8 @@ from activebroker.core.errors import (
     NameTaken,
 )
 from activebroker.core.names import fitted, is_partial
-from activebroker.events import EventType, TypeDescription, describe
+from activebroker.events import EventType, TypeDescription, describe, schema_of
+from activebroker.events.versions import holds_all
 from activebroker.fabric.pipelines.changes import Action, Changes, StepChange
 from activebroker.fabric.pipelines.predecessors import layouts_of, shard_count_of, whole_name
 from activebroker.fabric.pipelines.recording import Recorded
@@ -30,7 +31,7 @@ from activebroker.fabric.pipelines.sibling_obstacles import makes_siblings
 from activebroker.fabric.pipelines.tables import compare_sourced, resizing
 from activebroker.fabric.requests.input_versions import reads_more
 from activebroker.fabric.session.membership import Membership
-from activebroker.filters import Envelope, FilterSpec, analyse, pack, unpack
+from activebroker.filters import Envelope, FilterSpec, Payload, analyse, pack, unpack
 from activebroker.filters.filter import Everything
 from activebroker.filters.shipping.lineage import Lineage
 from activebroker.filters.shipping.next_version import (
@@ -308,13 +309,13 @@ class Comparison:
         assert step.envelope is not None and old.envelope is not None
         halves = [(found.half, old.partial, step.partial)] if old.partial and step.partial else []
         pairs = [*halves, (step.name, old.envelope, step.envelope)]
-        readers = [(e[1], dict(old.branches)[e[0]]) for e in step.branches]
         # A second half reads what the running first half makes, whatever type it was recorded with.
-        readers += [(new, was) for _, was, new in pairs[:1] if not is_partial(step.parents[0])]
+        readers = [(new, was) for _, was, new in pairs[:1] if not is_partial(step.parents[0])]
         is_same = all(_is_same(was, new, self._key) for _, was, new in pairs)
         if _begins_to_count(old, step):
             is_same, pairs = False, [(step.name, counting(old.envelope, self._key), step.envelope)]
-        if is_same and not found.dormant and not any(_reads_other(*each) for each in readers):
+        is_same = is_same and not any(_reads_other(*each) for each in readers)
+        if is_same and not found.dormant and not self._joins_other(step, old):
             return []
         if found.closed_parents:
             raise _Unfit(f"it changes, and its parent {found.closed_parents[0]!r} is closed")
@@ -332,6 +333,19 @@ class Comparison:
             )
         return upgrades
 
+    def _joins_other(self, step: Step, old: Step) -> bool:
+        """Whether a filter with several parents reads more of one. A branch keeps its envelope
+        through an upgrade if it selects alike, so only the filter knows the present types."""
+        if not any(_reads_other(new, dict(old.branches)[name]) for name, new in step.branches):
+            return False
+        assert old.envelope is not None
+        known = _inputs_in(unpack(old.envelope, self._key), old.envelope, step)
+        pairs = zip((each.input for _, each in step.branches), known, strict=True)
+        return not all(
+            new is not None and new.name == was.name and holds_all(was.schema, schema_of(new))
+            for new, was in pairs
+        )
+
     def _successor(
         self, recorded: Recorded, running: Envelope, new: Envelope, input: EventType | None = None
     ) -> Successor:
@@ -347,8 +361,7 @@ class Comparison:
             )
         else:  # of an earlier revision
             payload = unpack(new, self._key)
-            filter, inputs = payload.spec, tuple(payload.parents.values()) or (payload.input,)
-            inputs *= len(step.parents) if new.unites else 1
+            filter, inputs = payload.spec, _inputs_in(payload, new, step)
         parents = list(zip(step.parents, (input,) if input else inputs, strict=True))
         if step.shard and (known := self._successors.get((running.signature, new.signature))):
             return known
@@ -466,6 +479,12 @@ def _reads_other(new: Envelope, running: Envelope) -> bool:
     if new.input is None or running.input is None or new.input.name != running.input.name:
         return new.input is not running.input
     return reads_more(new, running)
+
+
+def _inputs_in(payload: Payload, envelope: Envelope, step: Step) -> tuple[EventType, ...]:
+    """The type that a packed filter reads of each parent."""
+    inputs = tuple(payload.parents.values()) or (payload.input,)
+    return inputs * (len(step.parents) if envelope.unites else 1)
 
 
 def _is_plain(step: Step) -> bool:
