@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Literal
@@ -35,7 +36,7 @@ from activebroker.spark.pipeline.rows import names_of
 from activebroker.spark.pipeline.serial import Serial
 from activebroker.spark.pipeline.steps import check_type, refuse
 from activebroker.spark_engine.jvm.gateway import is_remote
-from activebroker.spark_engine.jvm.session import require_extra, session
+from activebroker.spark_engine.jvm.session import configured, require_extra, session
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -139,7 +140,7 @@ def run(
         name: Rows.given(name, df, job.types[name], supplier.get(name), order_by.get(name))
         for name, df in inputs.items()
     }
-    with Sinks(ordered=bool(order_by)) as outputs:
+    with Sinks(ordered=bool(order_by)) as outputs, job.by_case(spark):
         if sinks:
             job.add_outputs(outputs)
         return job.frames(spark, rows, outputs)
@@ -222,10 +223,17 @@ class _Job:
     def add_outputs(self, sinks: Sinks) -> None:
         for each in self._outputs():
             name, parent = each.step.name, self._parent(each)
-            if why := sinks.add(
-                name, parent, self.types[parent], each.step.log or _url_of(each, "")
-            ):
-                self.serial.note(name, why)
+            target = each.step.log or _url_of(each, "")
+            if why := sinks.add(name, parent, self.types[parent], target):
+                self.serial.note(name, why, "" if each.step.log else str(target))
+
+    @contextmanager
+    def by_case(self, spark: SparkSession) -> Iterator[None]:
+        """Let Spark tell names apart by their case while it plans, if the fields need that."""
+        names = {name for each in self.types.values() for name in _names_in(each.schema)}
+        are_alike = len({*map(str.lower, names)}) < len(names)
+        with configured(spark, {"spark.sql.caseSensitive": "true"} if are_alike else {}):
+            yield
 
     def frames(self, spark: SparkSession, given: dict[str, Rows], sinks: Sinks) -> Frames:
         # First: Spark forgets the filters' broadcasts when it pickles a function.
@@ -256,7 +264,7 @@ class _Job:
         for table in self._recording.tables.values():
             pins |= self._sourced_table(spark, table, lost)
         for each in self._of("table"):
-            pins |= self._table(each, planned().over(for_outputs).rows(self._parent(each)))
+            pins |= self._table(each, planned().over(for_outputs).rows(self._parent(each)), lost)
         plan = planned()
 
         def failures(name: str) -> DataFrame:
@@ -264,8 +272,11 @@ class _Job:
             reader = readers.get(name)
             return reader.failures() if isinstance(reader, Sources) else plan.failures(name)
 
-        frames = Frames([*self.types], lambda name: plan.frame(self._above.get(name, name)))
-        frames.errors, frames.written, frames._lost = _Lazy([*self.types], failures), {}, lost
+        def frame(name: str) -> DataFrame:
+            return plan.frame(self._above.get(name, name))
+
+        frames = Frames([*self.types], self.by_case(spark)(frame))
+        frames.errors, frames._lost = _Lazy([*self.types], self.by_case(spark)(failures)), lost
         frames.serial = self.serial
         frames.written = sinks.write(plan.over(for_outputs), lost)
         return frames
@@ -278,20 +289,20 @@ class _Job:
         assert spec is not None
         return StoredLog(spark, name, self.types[name], spec)
 
-    def _table(self, recorded: Recorded, rows: Rows) -> dict[str, Pin]:
+    def _table(self, recorded: Recorded, rows: Rows, lost: Any) -> dict[str, Pin]:
         """What to broadcast of a channel's table: nothing, if its readers join it."""
         name, envelope = recorded.step.name, recorded.step.envelope
         assert envelope is not None and envelope.table is not None
         keeper, df = Link(name, envelope, self._key), rows.df.persist()  # the steps above run once
         try:
             if (size := tables.size_of(df, names_of(rows.type))) <= envelope.table.max_bytes:
-                return {name: tables.pin_of(keeper, tables.collected(df))}
+                return {name: tables.pin_of(keeper, tables.collected(df), lost=lost)}
             if why := self._why_unjoined(name, envelope.table.time):  # it may be smaller as stored
-                return {name: tables.pin_of(keeper, tables.streamed(df, size), why)}
-            (sample,) = filter(len, tables.collected(df.limit(1)))
+                return {name: tables.pin_of(keeper, tables.streamed(df, size), why, lost)}
+            sample = tables.sample_of(df, keeper)
         finally:
             df.unpersist()
-        self._join(keeper, sample, tables.keyed_frame(df, keeper, sample))
+        self._join(keeper, sample, tables.keyed_frame(df, keeper, sample, lost))
         return {}
 
     def _sourced_table(self, spark: SparkSession, table: SourcedTable, lost: Any) -> dict[str, Pin]:
@@ -331,6 +342,12 @@ class _Job:
         for name, keys in self._keys(keeper.name):
             lookups = *self._steps[name].lookups, tables.Lookup(keeper, keys, sample, last)
             self._steps[name] = replace(self._steps[name], lookups=lookups)
+
+
+def _names_in(fields: Iterable[pa.Field]) -> Iterator[str]:
+    for each in fields:
+        yield each.name
+        yield from _names_in(each.type.field(n) for n in range(each.type.num_fields))
 
 
 def _same(rows: Rows, ordered: bool) -> Rows:

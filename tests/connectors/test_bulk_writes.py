@@ -111,3 +111,11 @@ def test_data_that_stays_in_a_folder_is_reported(tmp_path, caplog, name):
     assert not caplog.text
     open(partition_by="day")
     assert "adds all its rows" in caplog.text and (tmp_path / name).read_text() == "old"
+
+
+def test_a_task_that_outlives_its_run_leaves_no_file(tmp_path):
+    driver, task = (FolderLoad.of(FileSink(Url.parse(f"{tmp_path}/")), CONTEXT) for _ in range(2))
+    driver.open()
+    driver.close()
+    list(task.stage([batch([1])], None, lambda refused: None))
+    assert not list(tmp_path.glob("_staging*"))

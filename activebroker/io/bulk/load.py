@@ -40,10 +40,11 @@ class Load(ABC):
     def __init__(self, tree: LocalTree | BucketTree, context: Context) -> None:
         self.tree, self.context = tree, context
         self.staging = f"_staging-{context.id}"  # readers skip what begins with an underscore
+        self._running = f"{self.staging}/running"  # it exists from `open` to `close`
 
     def open(self) -> None:
         """Raise ConnectorFailed if the target would be refused."""
-        self._put(BytesIO(b"probe"))
+        self.tree.put(self._running, BytesIO(b"probe"))
 
     @abstractmethod
     def stage(
@@ -57,11 +58,15 @@ class Load(ABC):
 
     def close(self) -> None:
         with suppress(OSError, ConnectorFailed):  # it must not replace the error of the run
+            self.tree.delete(self._running)
             self.tree.clear(self.staging)
 
     def _put(self, content: IO[bytes]) -> str:
         with content:  # without a suffix, which a pattern such as **/*.parquet would match
             self.tree.put(key := f"{self.staging}/{secrets.token_hex(12)}", content)
+        # A task may outlive its failed job, and has then made the staging folder again.
+        if isinstance(self.tree, LocalTree) and not (self.tree.path / self._running).exists():
+            self.tree.clear(self.staging)
         return key
 
     def _move(self, parts: Sequence[Part], names: Sequence[str]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -67,6 +68,7 @@ def may_scan(type: EventType, paths: Sequence[Path]) -> bool:
 def footer_of(type: EventType, path: Path) -> Footer | None:
     """None if the file needs a conversion or a default, or may have a bad record."""
     with suppress(_Differs, *UNREADABLE), pq.ParquetFile(path) as file:
+        _require(not _has_stale_checksum(path))
         metadata, types = file.metadata, []
         groups = [metadata.row_group(each) for each in range(metadata.num_row_groups)]
         notes, leaves = metadata.metadata or {}, dict[str, list[int]]()
@@ -87,6 +89,19 @@ def footer_of(type: EventType, path: Path) -> Footer | None:
         is_small = path.stat().st_size <= UNDIVIDED
         return Footer(tuple(types), metadata.num_rows, metadata.num_rows if is_small else largest)
     return None
+
+
+def _has_stale_checksum(path: Path) -> bool:
+    """Whether Hadoop's hidden file of CRC-32 sums is that of an earlier file of this name, so that
+    Spark would refuse this one. It has a header of 8 bytes, and a sum for each chunk."""
+    try:
+        sums = path.with_name(f".{path.name}.crc").read_bytes()
+    except FileNotFoundError:
+        return False
+    chunk, size = int.from_bytes(sums[4:8]) or 1, path.stat().st_size
+    with path.open("rb") as file:
+        file.seek((last := (size - 1) // chunk) * chunk)
+        return sums[8 + 4 * last :] != zlib.crc32(file.read()).to_bytes(4)
 
 
 class _Leaf(NamedTuple):
@@ -156,6 +171,7 @@ def scan(
         return None
     # Without the first, a folder such as `day=1` could replace the file's own column.
     options = {"recursiveFileLookup": "true", "parquet.page.verify-checksum.enabled": "true"}
+    options |= {"ignoreCorruptFiles": "false", "ignoreMissingFiles": "false"}  # as a source has it
     reader = session.read.schema(schema_of(schema, nullable=True)).options(**options)
     df = reader.parquet(*(f"file:{each}" for each in paths))
     if not suppliers:

@@ -26,6 +26,7 @@ from activebroker.spark.pipeline import losses
 from activebroker.spark.pipeline.plan import Plan
 from activebroker.spark.pipeline.rows import names_of
 from activebroker.spark_engine.jvm.gateway import is_remote
+from activebroker.spark_engine.jvm.session import configured
 
 PASSES = 4  # in which tasks have to agree on inferred columns
 _NATIVE = {  # the types that Spark writes as we do, each with a value
@@ -129,10 +130,7 @@ class StagedOutput(Output):
             columns.append(f"{value} AS {name}")
         seen, folder = Observation(), load.tree.path / load.staging / "spark"
         df = df.selectExpr(*columns).observe(seen, f.expr("count(1) AS rows"))
-        with ExitStack() as settings:
-            for name, setting in _SETTINGS.items():
-                settings.callback(session.conf.set, name, session.conf.get(name))
-                session.conf.set(name, setting)
+        with configured(session, _SETTINGS):
             # Version 2 would keep the files of an attempt that fails while it commits.
             writer = df.write.option("mapreduce.fileoutputcommitter.algorithm.version", "1")
             writer.parquet(f"file://{folder}", compression=options.compression)

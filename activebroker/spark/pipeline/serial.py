@@ -8,8 +8,8 @@ log = logging.getLogger(__name__)
 class Serial(dict[str, str]):
     """Why each step, source or sink runs in one task, by name."""
 
-    def note(self, name: str, why: str) -> None:
+    def note(self, name: str, why: str, url: str = "") -> None:
         """Call it before the first job starts. `why` is a clause, and may add a remedy."""
         if name not in self:
             self[name] = why
-            log.warning("%r runs in one task: %s", name, why)
+            log.warning("%r%s runs in one task: %s", name, url and f" ({url})", why)

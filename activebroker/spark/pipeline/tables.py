@@ -6,7 +6,8 @@ runs as ever, on a small table of the rows beside one batch of events.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 _KEY, _ROW, _GONE = "$key", "$row", "$gone"
 KEYED = pa.schema([(_KEY, pa.string()), (_GONE, pa.bool_())])  # the last is true for a tombstone
 _PIECE = 32 << 20  # bytes that the driver fetches at a time
+_SAMPLED = 1000  # rows among which one has to have a key
 _ORDER = ", ".join(map(quoted, (TIME, SEQ, TIE)))
 JOINABLE = (
     "A larger table is joined, if it has no time=, and only functions without state read it, by "
@@ -76,23 +78,47 @@ def streamed(df: DataFrame, size: int) -> Iterator[pa.RecordBatch]:
         yield from read_ipc(bytes(row[0])).to_batches()
 
 
-def pin_of(keeper: Link, parts: Iterable[pa.RecordBatch], remedy: str | None = "") -> Pin:
+def pin_of(
+    keeper: Link, parts: Iterable[pa.RecordBatch], remedy: str | None = "", lost: Any = None
+) -> Pin:
     """The table of some rows, which are in order. Raises EventRefused; beyond `max_bytes` with the
-    `remedy`, unless that is None."""
-    generation = _kept(keeper, parts, remedy).generation
+    `remedy`, unless that is None. A row that fails is counted in `lost`, if that is given."""
+    generation = _kept(keeper, parts, remedy, lost).generation
     return Pin(generation, generation.version)
 
 
-def _kept(keeper: Link, parts: Iterable[pa.RecordBatch], remedy: str | None) -> KeeperRunner:
+def sample_of(df: DataFrame, keeper: Link) -> pa.RecordBatch:
+    """A row that the table takes. Raises EventRefused if the first ones all fail."""
+    parts = collected(df.limit(_SAMPLED))
+    for row in (each.slice(n, 1) for each in parts for n in range(len(each))):
+        with suppress(EventRefused):
+            _kept(keeper, [row], None)
+            return row
+    _kept(keeper, parts, None)
+    raise AssertionError("a large table has rows")
+
+
+def _kept(
+    keeper: Link, parts: Iterable[pa.RecordBatch], remedy: str | None, lost: Any = None
+) -> KeeperRunner:
     envelope, reader = keeper.envelope, _reader(keeper)
     if remedy is None and envelope.table is not None:
         envelope = structs.replace(envelope, table=structs.replace(envelope.table, max_bytes=2**62))
     runner = KeeperRunner.of(payload_of(keeper), envelope, keeper.name)
     for part in filter(len, parts):
         result = runner.run(reader.without_header(part)[1])
-        for failure in result.failures:
-            refuse_row(keeper.name, failure, (remedy or "") * result.stopped)
+        if result.stopped:
+            refuse_row(keeper.name, result.failures[-1], remedy or "")
+        _drop_rows(keeper.name, result.failures, lost)
     return runner
+
+
+def _drop_rows(name: str, failures: Sequence[Failure], lost: Any) -> None:
+    """Count the rows that would be a table's dead letters. Spark Connect cannot, and so raises."""
+    if failures and lost is None:
+        refuse_row(name, failures[0])
+    elif failures:
+        lost.add({name: (len(failures), f"{failures[0].error} {failures[0].content}")})
 
 
 def _reader(keeper: Link) -> Reader:
@@ -131,13 +157,12 @@ def keyed_rows(
     return rows.append_column(_GONE, pa.array(gone[numbers])), failures
 
 
-def keyed_frame(df: DataFrame, keeper: Link, sample: pa.RecordBatch) -> DataFrame:
+def keyed_frame(df: DataFrame, keeper: Link, sample: pa.RecordBatch, lost: Any) -> DataFrame:
     """The `keyed_rows` of a channel."""
 
     def keyed(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         for rows, failures in (keyed_rows(keeper, sample, e) for e in filter(len, batches)):
-            for failure in failures:
-                refuse_row(keeper.name, failure)
+            _drop_rows(keeper.name, failures, lost)
             yield rows
 
     return _extended(df, keyed, KEYED)

@@ -10,6 +10,8 @@ import shutil
 import sys
 import tempfile
 import threading
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -279,3 +281,13 @@ def _variables(has_java: bool) -> dict[str, str]:
     if not has_java:
         variables["JAVA_HOME"] = str(java_home())
     return variables
+
+
+@contextmanager
+def configured(session: SparkSession, settings: Mapping[str, str]) -> Iterator[None]:
+    """Give a session these settings for the time of a block."""
+    with ExitStack() as undo:
+        for name, value in settings.items():
+            undo.callback(session.conf.set, name, str(session.conf.get(name)))
+            session.conf.set(name, value)
+        yield

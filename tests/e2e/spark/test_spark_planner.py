@@ -15,6 +15,7 @@ import activebroker as ab
 from activebroker import windows as w
 from activebroker.core.errors import InvalidArgument, InvalidFilter
 from activebroker.spark import apply, apply_each, run
+from activebroker.spark_engine.jvm.session import configured
 from activebroker.testing import Publish, run_pipeline
 from activebroker.windows import Aggregate, Count, IntervalJoin, Session, Sum, Tumbling
 
@@ -497,3 +498,71 @@ def test_steps_with_state_read_broadcasts(spark):
     found = frames["second"], frames["sum"], apply(df, Second, order_by="at"), apply(df, window)
     assert [[row.n for row in each.collect()] for each in found] == [[3], [5]] * 2
     assert [row.content.n for row in apply_each(df, {"rule": is_wanted}).collect()] == [2, 3]
+
+
+@dataclass(frozen=True)
+class Alike:
+    Start: int
+    Time: int
+    at: int
+    At: int
+
+
+@pytest.mark.parametrize("kind", ["fields", "window", "join"])
+def test_names_that_differ_only_in_case_stay_apart(spark, tmp_path, kind):
+    (path := tmp_path / "a.jsonl").write_text(json.dumps(asdict(Alike(5, 9, 1, 2))))
+
+    def pipeline(fabric):
+        (rows := fabric.channel("rows", Alike)).add_source(path)
+        if kind == "join":
+            fabric.derive(
+                [rows, rows], IntervalJoin(key="Time", time="at", between=(0, 5)), name="o"
+            )
+        elif kind == "window":
+            rows.derive(Aggregate(Tumbling(10), key="Start", time="at", n=Count()), name="o")
+        else:
+            rows.derive(lambda row: row.At > row.at, name="o")
+
+    same(run(pipeline)["o"], run_pipeline(pipeline, {})["o"].contents)
+    assert spark.conf.get("spark.sql.caseSensitive") == "false"
+
+
+@pytest.mark.parametrize("max_bytes", [10**6, 300], ids=["broadcast", "joined"])
+def test_a_row_without_a_key_costs_a_table_only_itself(spark, tmp_path, max_bytes):
+    rows = [Sale(0, None, 0), *(Sale(n, f"card {n}", n) for n in range(1, 20))]
+
+    def pipeline(fabric):
+        (cards := fabric.channel("cards", Sale)).add_source(write(rows, tmp_path / "a.parquet"))
+        table = cards.table(key="card", name="table", max_bytes=max_bytes)
+        fabric.channel("sales", Sale).map(lambda sale: table[sale.card], output=Sale, name="o")
+
+    frames = run(pipeline, {"sales": spark.createDataFrame([(0, "card 7", 0)], COLUMNS)})
+    same(frames["o"], [rows[7]])
+    assert frames.lost == {"table": 1}
+
+
+def scanned(folder):
+    frame = run(lambda fabric: fabric.channel("sales", Sale).add_source(f"{folder}/"))["sales"]
+    return frame, "MapInArrow" not in plan_of(frame)
+
+
+@pytest.mark.parametrize("option", ["ignoreCorruptFiles", "ignoreMissingFiles"])
+def test_no_setting_of_the_session_skips_a_file(spark, tmp_path, option):
+    for n in range(2):
+        write(sales(n), path := tmp_path / f"{n}.parquet")
+    with configured(spark, {f"spark.sql.files.{option}": "true"}):
+        frame, is_native = scanned(tmp_path)
+        if option == "ignoreMissingFiles":
+            path.unlink()
+        else:
+            path.write_bytes(b"PAR1" + b"\xff" * 56 + path.read_bytes()[60:])
+        assert is_native
+        with pytest.raises(Exception, match=r"1\.parquet"):
+            frame.collect()
+
+
+def test_the_checksums_of_an_earlier_file_are_ignored(spark, tmp_path):
+    spark.createDataFrame([(1, "a", 1)], COLUMNS).coalesce(1).write.parquet(str(tmp_path / "in"))
+    assert scanned(tmp_path / "in")[1]
+    write(rows := sales(1), next(tmp_path.glob("in/*.parquet")))
+    same(scanned(tmp_path / "in")[0], rows)
