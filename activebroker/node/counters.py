@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stage.folds import FoldedStage
 from activebroker.node.dataplane.stage.stage import Stage
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves import Moves
+from activebroker.protocol.specs import REGISTRAR
 from activebroker.protocol.status import (
     BlockStatus,
     FlowStatus,
@@ -53,13 +52,23 @@ def counters(
         links={
             peer: LinkStatus(
                 link.unacknowledged,
-                replace(peers.traffic.get(peer, Traffic())),
+                _traffic(peers, peer),
                 peers.through.get(peer, ""),
                 link.acknowledged,
             )
             for peer, link in peers.links.items()
         },
     )
+
+
+def _traffic(peers: Peers, peer: str) -> Traffic:
+    """The directory has no connection of its own. Its link counts those to brokers that carry
+    nothing but its frames."""
+    others = (name for name in list(peers.traffic) if name not in peers.links)
+    found = [
+        peers.traffic.get(each, Traffic()) for each in (others if peer == REGISTRAR else [peer])
+    ]
+    return Traffic(sum(e.plain_bytes for e in found), sum(e.sent_bytes for e in found))
 
 
 def _stage(plane: Plane, stage: Stage | FoldedStage) -> StageStatus:

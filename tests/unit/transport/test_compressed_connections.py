@@ -253,3 +253,12 @@ def test_a_fabric_delivers_all_while_connections_break_and_counts_its_bytes():
                 assert next(got).content == content
         traffic = near.status()["nodes"]["far"]["links"]["near"]["traffic"]
         assert 0 < traffic["sent_bytes"] < traffic["plain_bytes"] / 4
+
+
+def test_the_frames_for_the_directory_are_counted_without_a_link_to_its_broker():
+    with ExitStack() as stack:
+        stack.callback((broker := serve("hub", LISTEN, KEY)).stop)
+        far = ab.connect(broker.transport.address, KEY, name="far", compression=True)
+        links = stack.enter_context(far).status()["nodes"]["far"]["links"]
+        counted = sum(each["traffic"]["sent_bytes"] for each in links.values())
+        assert 0 < counted <= far._membership.runtime.transport.traffic["hub"].sent_bytes
