@@ -3,13 +3,14 @@ them."""
 
 from __future__ import annotations
 
-import inspect
-import pkgutil
+import sys
 import warnings
 from collections.abc import Callable
-from typing import Any
+from types import FrameType
+from typing import TYPE_CHECKING, Any
 
-from predicate_extract import TRUE, Predicate
+if TYPE_CHECKING:  # every program imports this module, so it imports nothing slow
+    from predicate_extract import Predicate
 
 _PARTS, _SPECS = "activebroker.directory.model.parts.", "activebroker.protocol.specs."
 _CHANNELS = "activebroker.directory.model.channels."
@@ -50,7 +51,8 @@ def notice(old: str, new: str) -> str:
 
 def warn(old: str, new: str) -> None:
     """Warn at the user's line: Python shows a DeprecationWarning by where it comes from."""
-    level, frame = 1, inspect.currentframe()
+    level = 1
+    frame: FrameType | None = sys._getframe()
     while frame and frame.f_globals.get("__name__", "").partition(".")[0] == "activebroker":
         level, frame = level + 1, frame.f_back
     warnings.warn(notice(old, new), DeprecationWarning, level)
@@ -63,6 +65,8 @@ def former_names(module: str) -> Callable[[str], Any]:
         if (new := NAMES[module].get(name)) is None:
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
         warn(f"{module}.{name}", "Predicate.from_json" if name == "parse" else new)
+        import pkgutil
+
         return pkgutil.resolve_name(new)
 
     return find
@@ -100,4 +104,6 @@ def _add_below(data: dict[str, Any]) -> None:
 
 
 def parse(text: str | None) -> Predicate:
+    from predicate_extract import TRUE, Predicate
+
     return TRUE if text is None else Predicate.from_json(text)

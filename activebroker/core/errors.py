@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Any
 
 from activebroker.core.deprecated import former_names
 from activebroker.core.names import LONGEST_NAME
-from derivation.protocol import Detail, Error
+
+if TYPE_CHECKING:  # a small device lacks what that module imports
+    from derivation.protocol import Detail, Error
 
 TEXT = 4000  # characters of a message
 
@@ -87,6 +89,7 @@ class Cause(StrEnum):
     OUTPUT_LOST = "output_lost"  # such a filter could not deliver it
     INPUT_LOST = "input_lost"  # a recovered filter could not get the events again
     SPOOL_FULL = "spool_full"  # `when_full` has dropped the events before their acknowledgement
+    EVENT_REFUSED = "event_refused"  # a small device's records do not fit the channel's type
     SPOOL_REPLACED = "spool_replaced"  # a copied or superseded spool sends its backlog again
     REPLAY_DIFFERS = "replay_differs"  # from the output of a log that a sink has written before
     SOURCE_CHANGED = "source_changed"  # a source's input was removed or changed before its commit

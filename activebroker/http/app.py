@@ -21,6 +21,7 @@ from activebroker.http.guard import Guard, is_public
 from activebroker.http.routes import (
     channels,
     cookies,
+    devices,
     event_stream,
     health,
     metrics,
@@ -32,7 +33,7 @@ from activebroker.http.routes import (
 from activebroker.http.sessions import Sessions
 from activebroker.http.views.watcher import Watcher
 
-ROUTES = channels, publish, event_stream, websocket, cookies, metrics, health, page, views
+ROUTES = channels, publish, devices, event_stream, websocket, cookies, metrics, health, page, views
 DESCRIPTION = """\
 Publish and receive the events of a fabric, and watch it.
 
@@ -100,6 +101,7 @@ def _document(app: FastAPI) -> dict[str, Any]:
     document["components"]["securitySchemes"] = {
         "keyOrToken": {"type": "http", "scheme": "bearer", "description": "Or /session's cookie."}
     }
+    document["components"]["schemas"] |= devices.SCHEMAS
     for path, operations in document["paths"].items():
         for each in operations.values():
             each["security"] = [] if is_public(path) else [{"keyOrToken": []}]

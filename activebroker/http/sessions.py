@@ -29,6 +29,7 @@ from activebroker.core.errors import AccessDenied, ActiveBrokerError, Cause, Unr
 from activebroker.core.names import port_of
 from activebroker.fabric import Fabric, connect
 from activebroker.fabric.http_port import Http
+from activebroker.http.devices import Devices
 from activebroker.http.errors import Refusal
 from activebroker.http.suppliers import Suppliers
 from activebroker.http.vitals import Vitals
@@ -54,6 +55,7 @@ class Session:
         self.vitals = vitals
         self.invited = invited  # None: the fabric's key
         self.suppliers = Suppliers()
+        self.devices = Devices()
         self.joined: Fabric | None = None
         self.joining = asyncio.Lock()
         self.requests = 0  # under way
@@ -179,10 +181,11 @@ class Sessions:
         now = time.monotonic()
         self._cookies = {name: each for name, each in self._cookies.items() if now < each[1]}
         for key, session in list(self._members.items()):
-            if not session.requests and now - session.used > IDLE:
+            if not (session.requests or session.devices) and now - session.used > IDLE:
                 await self._end(key)
         for session in (self.own, *self._members.values()):
             await session.suppliers.close_idle(now - IDLE)
+            session.devices.close_silent(now)
 
     def close(self) -> None:
         """When the event loop has ended. What members have published is delivered."""
@@ -225,7 +228,7 @@ class Sessions:
         async with session.joining:
             if not session.requests:
                 leaving, session.joined = session.joined, None
-                session.suppliers = Suppliers()
+                session.suppliers, session.devices = Suppliers(), Devices()
                 await session.run(lambda: _leave(leaving))
         if not session.requests and self._members.get(key) is session and session.joined is None:
             del self._members[key]

@@ -61,3 +61,11 @@ class DivisibleSink(Sink, ABC):
     def _keeps_order(self) -> bool:
         """Whether readers see the order of events without a key. Call it while the sink is open."""
         return True
+
+
+class SpoolingSink(Sink, ABC):
+    """A sink that commits to a spool of its own, and sends from there for as long as it is open."""
+
+    @abstractmethod
+    def _hindrance(self) -> Exception | None:
+        """Return what keeps committed events in the spool, for the status."""

@@ -22,6 +22,7 @@ FILE = "file"
 BUCKETS = "s3", "gs", "az"
 VARIABLE = "env_url"  # the scheme of a URL that is wholly `${NAME}`, until it is expanded
 POSTGRESQL = ("postgres", "postgresql")
+HUB = "activebroker+"  # begins the schemes of a sink to another fabric
 WEB = ("http", "https")
 HIDDEN = "***"
 _SHORTEST = 6  # characters of what only may be a secret; hiding "1" would garble a message

@@ -192,8 +192,10 @@ def _devices(devices: list[DeviceStatus]) -> Table:
     absent = sum(each.absent_since is not None for each in devices)
     more = " (--json lists all)" * (len(devices) > MOST_DEVICES)
     first = sorted(devices, key=lambda each: each.absent_since is None)[:MOST_DEVICES]
+    backlog, saved = sum(e.backlog for e in devices), sum(e.saved for e in devices)
+    sums = f", backlog {backlog:,}" * bool(backlog) + f", {saved:,} bytes saved" * bool(saved)
     return _table(
-        f"Devices: {absent:,} of {len(devices):,} absent{more}",
+        f"Devices: {absent:,} of {len(devices):,} absent{sums}{more}",
         ("channel", "supplier", "offers", "absent since", ">last backlog", ">dropped"),
         (
             (e.channel, e.supplier, e.offers, since, _count(e.backlog), _count(e.dropped))

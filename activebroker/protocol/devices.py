@@ -11,6 +11,11 @@ from activebroker.protocol.specs import Request
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 SpoolId = Annotated[str, msgspec.Meta(max_length=64)]
+SMALL = "small:"  # begins the id of a spool whose device is no member, and sends through a port
+
+
+def is_small(spool: str) -> bool:
+    return spool.startswith(SMALL)
 
 
 def alias(spool: str, supplier: str) -> str:
@@ -28,6 +33,8 @@ class ReportSpool(Request, frozen=True):
     dropped: Count  # since the spool was created
     assigned: Count = 0  # its disk has a stream for each event before this number
     missing: tuple[Count, Count] | None = None  # the first and last of events that it has dropped
+    refused: tuple[Count, Count] | None = None  # the same of records that its port has refused
+    saved: Count = 0  # bytes that a small device has not had to send, since its spool was created
 
 
 class ForgetDevice(Request, frozen=True):
@@ -51,3 +58,4 @@ class Device(msgspec.Struct, frozen=True):
     first_stream: int | msgspec.UnsetType = msgspec.UNSET  # if `stream` continues earlier ones
     # By spool, see `ReportSpool`. Only an older image asks for a new stream at a lower number.
     assigned: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    saved: int | msgspec.UnsetType = msgspec.UNSET

@@ -229,6 +229,7 @@ class DeviceStatus(msgspec.Struct, frozen=True, gc=False):
     backlog: int
     dropped: int
     offers: str
+    saved: int = 0  # bytes that the selections of a small device have kept off its link
 
 
 class ChannelStatus(msgspec.Struct, frozen=True, gc=False):

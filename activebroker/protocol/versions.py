@@ -24,6 +24,7 @@ SHARDS = 30  # from which sources and steps may be divided
 STATE_STORE = 30  # from which states may have runs, output may be a block, and blocks may be files
 COLUMN_HASH = 30  # from which a partitioner may hash keys on columns
 ROUND_BUNDLES = 30  # from which the parcels and the credit of key groups may share a message
+SMALL_DEVICES = 30  # from which a port may open suppliers for the spools of its clients
 SPARSE_ROUNDS = 30  # from which a round may leave key groups out
 
 
@@ -91,6 +92,9 @@ ADDITIONS: dict[str, Added] = {
     "ForgetOutput": Added(30),
     "OpenSupplier.idle": Added(30, ignorable=True),
     "ReportSpool.missing": Added(30, ignorable=True),
+    "ReportSpool.refused": Added(SMALL_DEVICES),
+    "ReportSpool.saved": Added(SMALL_DEVICES, ignorable=True),
+    "DeviceStatus.saved": Added(SMALL_DEVICES, ignorable=True),
     "Committed.interrupted": Added(30, ignorable=True),
     "Entry.blobs": Added(30, ignorable=True),  # only brokers of one release share a log
     "Snapshot.blobs": Added(30, ignorable=True),
@@ -141,6 +145,7 @@ ADDITIONS: dict[str, Added] = {
     "PoolLoad.shared": Added(30),
     "SharedLoad": Added(30),
     "ActorLoad": Added(30),
+    "activebroker/device/spool.py=1": Added(SMALL_DEVICES),
     "activebroker/storage/database.py=5": Added(STATE_STORE),
     "activebroker/filters/state/format.py=2": Added(STATE_STORE),
     "activebroker/filters/state/parts.py=3": Added(STATE_STORE),

@@ -65,7 +65,7 @@ class Judge:
     is_exact = False  # `predicate` is all of `wanted`
 
     def __init__(self, target: Target, predicate: Predicate, wanted: Predicate) -> None:
-        self.target, self.wanted = target, wanted
+        self.target, self.predicate, self.wanted = target, predicate, wanted
         self._root = _Condition(predicate, target)
         self.keys = {name: target.raw.get(name, name) for name in self._root.names}
         self.judging, self.searching = Habit(), Habit()

@@ -20,8 +20,6 @@ from itertools import groupby
 from re import _parser  # type: ignore[attr-defined]
 from typing import Any
 
-import re2
-
 from predicate_extract.algebra.cost import MAX_STEPS, Undecided
 
 MAX_PATTERN = 4096  # characters
@@ -106,6 +104,8 @@ def program(pattern: str) -> Any:
 
     Raises: NotLinear.
     """
+    if (re2 := _re2()) is None:
+        raise NotLinear("RE2 is not installed")
     options = re2.Options()
     options.log_errors, options.max_mem, options.never_capture = False, _MEMORY, True
     try:
@@ -113,6 +113,16 @@ def program(pattern: str) -> Any:
     except (re2.error, UnicodeEncodeError) as error:
         why = error.args[0].decode(errors="replace") if type(error.args[0]) is bytes else error
         raise NotLinear(f"RE2 does not accept the pattern: {why}") from error
+
+
+@cache
+def _re2() -> Any:
+    """The module, or None on a small device. There, a pattern raises, and so its event is sent."""
+    try:
+        import re2
+    except ImportError:
+        return None
+    return re2
 
 
 class _Writer:

@@ -21,6 +21,7 @@ MODULES = {
     "api-patterns": ["activebroker.patterns"],
     "api-io": ["activebroker.io"],
     "api-log": ["activebroker.log"],
+    "api-device": ["activebroker.device"],
     "api-ray": ["ray_deploy"],
     "api-predicates": ["predicate_extract"],
 }

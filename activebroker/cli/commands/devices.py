@@ -1,7 +1,8 @@
-"""`activebroker forget`: give up an absent device."""
+"""The commands for devices: `forget` and `device-wheel`."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -21,3 +22,12 @@ def forget(
         fabric.channel(channel).forget_device(supplier)
     outcome = {"channel": channel, "supplier": supplier}
     report_outcome(f"Device {supplier} of {channel} is forgotten.", outcome, as_json)
+
+
+def device_wheel(
+    folder: Annotated[Path, typer.Argument(help="Where to write it.", file_okay=False)],
+) -> None:
+    """Write the client for small devices as a wheel that needs only Python 3.11 or later."""
+    from activebroker.cli.device_wheel import write_wheel
+
+    typer.echo(write_wheel(folder))

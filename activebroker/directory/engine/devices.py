@@ -18,13 +18,13 @@ from activebroker.directory.engine import gaps
 from activebroker.directory.engine.announcements import excuse
 from activebroker.directory.engine.changes import Change
 from activebroker.directory.engine.context import Context, Done
-from activebroker.directory.model.channels import Derived, Inlet, Root, inputs_of
+from activebroker.directory.model.channels import Channel, Derived, Inlet, Root, inputs_of
 from activebroker.directory.model.names import channel_named
 from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.streams import absent_devices
 from activebroker.directory.persistence.format import DEVICE
 from activebroker.matching.offers import NOTHING
-from activebroker.protocol.devices import Device, ForgetDevice, ReportSpool
+from activebroker.protocol.devices import Device, ForgetDevice, ReportSpool, is_small
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.protocol.specs import NOWHERE, Offset
 
@@ -59,6 +59,14 @@ def stream_for(context: Context, root: Root, body: OpenSupplier, new: int) -> in
     return body.stream
 
 
+def takes_over(root: Channel, body: OpenSupplier) -> bool:
+    """Whether a small device opens at a port while another port has yet to notice that it left."""
+    device = root.devices.get(body.supplier) if isinstance(root, Root) else None
+    if device is None or device.spool != body.spool or not is_small(body.spool):
+        return False
+    return member_of(body.node) in ("", member_of(device.node))
+
+
 def predecessor(root: Root, body: OpenSupplier) -> Offset | None:
     """The end of the stream whose sequence numbers a spool continues in a new one."""
     device = root.devices.get(body.supplier)
@@ -84,7 +92,10 @@ def opened(context: Context, root: Root, body: OpenSupplier, stream: int) -> Non
             record = replace(record, first_stream=last.first_stream)
         elif last is not None and last.spool == body.spool:
             record = replace(record, first_stream=last.first_stream or last.stream)
-        _store(context, root, body.supplier, replace(record, assigned=assigned or UNSET))
+        saved = last.saved if last is not None and last.spool == body.spool else UNSET
+        _store(
+            context, root, body.supplier, replace(record, assigned=assigned or UNSET, saved=saved)
+        )
 
 
 def reported(context: Context, body: ReportSpool, done: Done) -> None:
@@ -93,13 +104,15 @@ def reported(context: Context, body: ReportSpool, done: Done) -> None:
     device = root.devices.get(body.supplier) if isinstance(root, Root) else None
     if root is not None and device is not None and (device.is_open or body.assigned):
         device = replace(device, backlog=body.backlog, dropped=body.dropped, seen=context.time)
+        device = replace(device, saved=body.saved or device.saved)
         if body.assigned:
             others = [each for each in (device.assigned or {}).items() if each[0] != device.spool]
             latest = [*others, (device.spool, body.assigned)][-MOST_SPOOLS:]
             device = replace(device, assigned=dict(latest))
         _store(context, root.root, body.supplier, device)
-    if root is not None and device is not None and body.missing is not None:
-        gaps.report(context, root, Cause.SPOOL_FULL, body.supplier, *body.missing)
+    if root is not None and device is not None and (span := body.missing or body.refused):
+        cause = Cause.SPOOL_FULL if body.missing else Cause.EVENT_REFUSED
+        gaps.report(context, root, cause, body.supplier, *span)
         context.records.when_stored(done)  # the device forgets the range at the answer
         return
     done(

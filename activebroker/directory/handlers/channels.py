@@ -69,6 +69,7 @@ from activebroker.directory.recovery import (
 from activebroker.directory.recovery.hook_horizons import extend_horizons
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
+from activebroker.protocol.devices import is_small
 from activebroker.protocol.orders import CloseOutlet, OpenOutlet, ReportLog
 from activebroker.protocol.requests import (
     CloseChannel,
@@ -201,6 +202,8 @@ class Channels:
                 f"Channel {channel.name!r} is derived from {channel.parent.name!r}: its events "
                 "come from its filter, it takes no suppliers."
             )
+        if devices.takes_over(channel, body):
+            yield from self._teardown.remove_supplier(channel, body.supplier)
         if (own := channel.outlet(body.supplier)) is not None:
             raise NameTaken(
                 f"Channel {channel.name!r} has a supplier {body.supplier!r} already, in the living "
@@ -217,6 +220,7 @@ class Channels:
         outlet.was_closed = body.was_closed
         outlet.follows = devices.predecessor(channel, body)
         outlet.stream, outlet.spooled, outlet.offer = stream, bool(body.spool), body.offer
+        outlet.is_small = is_small(body.spool)
         try:
             how = stream, body.again, body.source, body.seq, outlet.spooled
             yield [(body.node, OpenOutlet(outlet.id, channel.name, body.supplier, *how))]

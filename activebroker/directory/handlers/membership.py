@@ -33,6 +33,7 @@ from activebroker.directory.recovery import missed_input
 from activebroker.directory.recovery.losses import Losses
 from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
+from activebroker.protocol.devices import is_small
 from activebroker.protocol.messages import GRACE, MembersChanged, PeerSuspected
 from activebroker.protocol.orders import ReportNode, StepDown
 from activebroker.protocol.requests import (
@@ -117,7 +118,8 @@ class Membership:
         if isinstance(body, OpenSupplier) and not body.source:
             channel = self._graph.channels.get(body.channel)
             own = None if channel is None else channel.outlet(body.supplier)
-            bearer = None if own is None else own.node
+            # A small device takes its name along, and a busy port is not to be expelled for it.
+            bearer = None if own is None or (own.is_small and is_small(body.spool)) else own.node
         elif isinstance(body, Derive):
             known = self._graph.channels.get(body.name or "")
             if isinstance(known, Derived) and not known.orphaned and not known.closed:

@@ -21,6 +21,7 @@ from activebroker.directory.model.offers import reaches
 from activebroker.directory.model.parts import Outlet
 from activebroker.directory.model.streams import absent_devices, reads_spools
 from activebroker.directory.persistence.format import ANSWER
+from activebroker.protocol.devices import is_small
 from activebroker.protocol.history import AnswerStatus, Gap, ReportAnswer, SpoolAnswer, covering
 from activebroker.protocol.specs import Since
 from activebroker.protocol.watermarks import Warn
@@ -39,7 +40,7 @@ def past_of(graph: Graph, channel: Channel, since: Since, rejoins: bool = False)
             raise
         # What has asked before is found again, even if all devices have closed by now.
         has_asked = rejoins or since.had or any(map(reads_spools, graph.children(channel)))
-        if channel.devices or has_asked:
+        if has_asked or not all(is_small(each.spool) for each in channel.devices.values()):
             coverage.hit(
                 "subscription rejoins before its devices",
                 rejoins and not (channel.devices or since.had),
@@ -81,9 +82,10 @@ def answers_to(root: Channel, asker: Derived | Inlet) -> list[AnswerStatus]:
     absent = absent_devices(root).items()
     away = (name for name, each in absent if reaches(root, Outlet(0, "", offer=each.offer), asker))
     states = dict.fromkeys([*answers, *away], "away")
+    states |= {name: NO_SPOOL for name, each in absent if name in states and is_small(each.spool)}
     for each in root.outlets.values():
         if each.supplier and reaches(root, each, asker):
-            states[each.supplier] = "reading" if each.spooled else NO_SPOOL
+            states[each.supplier] = "reading" if each.has_history else NO_SPOOL
     return [
         AnswerStatus(name, "answered" if answer.is_complete else state, _shown(answer.gap))
         for name, state in sorted(states.items())

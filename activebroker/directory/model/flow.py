@@ -42,7 +42,7 @@ class Flow:
         answer = (self.inlet if made is None else made.recovery).answers.get(
             supplier, SpoolAnswer()
         )
-        if answer.is_complete or not self.outlet.spooled:
+        if answer.is_complete or not self.outlet.has_history:
             return None
         return Since(
             time=start.time, had={supplier: max(answer.upto, start.had.get(supplier, NOWHERE))}

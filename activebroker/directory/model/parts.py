@@ -28,6 +28,7 @@ class Outlet:
     continues: int = field(default=0, compare=False)
     relay: str = field(default="", compare=False)  # the relay whose outlet it is, if any
     spooled: bool = False  # its supplier sends from a spool
+    is_small: bool = False  # that spool is a small device's: its node has no access to it
     offer: str = ""  # of its supplier: see `OpenSupplier`
     follows: Offset | None = field(default=None, compare=False)  # see `devices.predecessor`
     longest: int | None = field(default=None, compare=False)  # earlier stream of its name, if known
@@ -45,6 +46,10 @@ class Outlet:
         """The number for aligned filters. One that has the end of a resent stream drops the
         repetition, so it would wait for ever for the end of a later number."""
         return self.event_stream if self.was_closed else self.stream
+
+    @property
+    def has_history(self) -> bool:
+        return self.spooled and not self.is_small
 
     @property
     def rereads(self) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from activebroker.directory.model.channels import Channel, Derived, Root
 from activebroker.directory.model.parts import SUPPLIER
-from activebroker.protocol.devices import alias
+from activebroker.protocol.devices import alias, is_small
 from activebroker.protocol.specs import Member
 
 
@@ -18,6 +18,12 @@ def is_at_suppliers(channel: Channel) -> bool:
     return channel.at == SUPPLIER and is_at_suppliers(channel.parent)
 
 
+def has_small_devices(channel: Channel) -> bool:
+    """Whether some of its events come straight from small devices, open or absent."""
+    records = channel.root.devices.values()
+    return any(is_small(each.spool) for each in records) and is_at_suppliers(channel)
+
+
 def devices_at(root: Root, members: Iterable[Member | None]) -> dict[str, str]:
     """The devices, open or not, whose spools these processes have; each with its process."""
     spools = {id: each.name for each in members if each is not None for id in each.spool.split()}
@@ -25,7 +31,7 @@ def devices_at(root: Root, members: Iterable[Member | None]) -> dict[str, str]:
     if len(nodes := set(spools.values())) < len(spools):  # one was copied, or has another owner
         aliases = ((name, alias(e.spool, name)) for name, e in root.devices.items())
         found = {name: spools[id] for name, id in aliases if id in spools} | found
-    own = (each for each in root.outlets.values() if each.spooled and each.node in nodes)
+    own = (each for each in root.outlets.values() if each.has_history and each.node in nodes)
     return found | {each.supplier or "": each.node for each in own}
 
 

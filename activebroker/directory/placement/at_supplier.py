@@ -26,7 +26,7 @@ from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import NoCheckpoint
 from activebroker.directory.model.parts import CONSUMER, SUPPLIER
-from activebroker.directory.model.spools import is_at_suppliers
+from activebroker.directory.model.spools import has_small_devices, is_at_suppliers
 from activebroker.directory.placement.moves import Moves
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
@@ -35,6 +35,7 @@ from activebroker.protocol.requests import Move
 log = logging.getLogger(__name__)
 # A source repeats its events after a crash, and a filter at its suppliers would begin anew.
 HAS_SOURCE = "Its parent has a source, so it runs at one place, with checkpoints."
+HAS_SMALL_DEVICES = "Its parent has small devices, which apply only its predicate."
 
 
 class SupplierPlacement:
@@ -62,7 +63,7 @@ class SupplierPlacement:
         """Give every inlet of a channel a flow from every outlet; the same for the channels that
         are derived from it at the supplier."""
         placed: set[Derived] = set()
-        if not any(each.source for each in channel.outlets.values()):
+        if not (has_small_devices(channel) or any(e.source for e in channel.outlets.values())):
             with suppress(PayloadRefused, Unreachable):  # `place` handles these, one by one
                 for leaves in in_groups(self._graph.leaves(channel)):
                     yield Together([self._place_leaf(e) for e in leaves if self._is_beside(e)])
@@ -111,6 +112,10 @@ class SupplierPlacement:
         sources = [each.node for each in fed.outlets.values() if each.source]
         if sources and not child.suits_readers:
             yield from self._instead(child, HAS_SOURCE, sources[0])
+            return
+        if has_small_devices(child.parent):
+            first = next(iter(self._scheduler.candidates(child)), "")
+            yield from self._instead(child, HAS_SMALL_DEVICES, first)
             return
         try:
             yield from self._deploy(child)

@@ -44,7 +44,7 @@ from activebroker.directory.model.names import (
 from activebroker.directory.model.parts import CONSUMER, SPARK, SUPPLIER, Outlet
 from activebroker.directory.model.pools import pool_with
 from activebroker.directory.model.roles import Log, Partitioned, Partitioner, Sink
-from activebroker.directory.model.spools import is_at_suppliers
+from activebroker.directory.model.spools import has_small_devices, is_at_suppliers
 from activebroker.directory.placement.rescaling import among, rescaled
 from activebroker.directory.placement.state_precopy import copy_ahead
 from activebroker.directory.recovery import stopped_filters
@@ -346,6 +346,9 @@ class Moves:
         if any(outlet.source for outlet in fed) and not channel.suits_readers:
             stays += ": its parent has a source"
             check(stays, Feature.MOVE_TO_SUPPLIER, Feature.SOURCE, channel=channel.name)
+        if has_small_devices(channel.parent):
+            stays += ": its parent has small devices"
+            check(stays, Feature.MOVE_TO_SUPPLIER, Feature.SMALL_DEVICE, channel=channel.name)
         if relay := next(filter(None, map(self._graph.relay_at, feeds)), None):
             stays += f": supplier {relay.supplier!r} has handed it over to {relay.at!r}"
             check(

@@ -12,9 +12,10 @@ from activebroker.protocol.totals import DeviceTotals
 
 def device_rows(root: Root) -> list[DeviceStatus]:
     rows = [
-        DeviceStatus(root.name, name, each.node, since, each.backlog, each.dropped, offers)
+        DeviceStatus(root.name, name, each.node, since, *counts, offers, each.saved or 0)
         for name, each in ({} if root.closed else root.devices).items()
         for since, offers in [(None if each.is_open else each.seen, text_of(each.offer))]
+        for counts in [(each.backlog, each.dropped)]
     ]
     return sorted(rows, key=lambda row: (row.absent_since or math.inf, -row.dropped, -row.backlog))
 

@@ -24,7 +24,7 @@ export function overviewTab(node) {
     h("div", edges.map((edge, n) => applied(node, edge, details?.own[n], details?.why))),
     isFilter && details && node.id === `channel ${node.channel}` && source(sourceOf(`${node.id} ${details.own} ${node.title}`, node.channel)),
     details && facts(node, edges, details),
-    details?.devices.length > 0 && section("Devices", table(details.devices.map(device))),
+    details?.devices.length > 0 && section("Devices", table([fleet(details.fleet), ...details.devices.map(device)])),
     h("div", details?.connectors.map(connector)),
   ];
 }
@@ -112,6 +112,10 @@ function actors({ running, wanted, least, most, lag, waits, decisions }) {
     ["Waits", waits],
     ...decisions.map(([time, text]) => [new Date(time * 1000).toLocaleTimeString(), text]),
   ]));
+}
+
+function fleet({ present, absent, backlog, saved }) {
+  return ["All", `${whole(present)} connected, ${whole(absent)} absent; last backlog ${whole(backlog)}, ${bytes(saved)} saved`];
 }
 
 function device({ supplier, absent_since: since, backlog, dropped }) {

@@ -67,17 +67,23 @@ _BODY = {
 async def publish_events(request: Request) -> Response:
     """All records are published, or none."""
     session, given = session_of(request), _parameters(request.scope["query_string"])
-    headers, body = dict(reversed(request.scope["headers"])), await request.body()
-    encoding = headers.get(b"content-encoding", b"").decode("latin-1").lower()
-    if encoding not in ("", "identity"):
-        most = request.app.state.options.max_body
-        body = await session.run(partial(_inflated, body, encoding, most))
+    headers, body = dict(reversed(request.scope["headers"])), await body_of(request)
     kind = headers.get(b"content-type", b"")
     lines = b"ndjson" in kind or b"jsonl" in kind or b"lines" in kind
     name = unquote(request.path_params["name"])
     asked = Publication(name, body, lines, given.supplier, given.ack, given.batch)
     answer = msgspec.json.encode(await publish(session, asked))
     return Response(answer, media_type="application/json")
+
+
+async def body_of(request: Request) -> bytes:
+    """Return a request's body, decompressed."""
+    headers, body = dict(reversed(request.scope["headers"])), await request.body()
+    encoding = headers.get(b"content-encoding", b"").decode("latin-1").lower()
+    if encoding in ("", "identity"):
+        return body
+    most = request.app.state.options.max_body
+    return await session_of(request).run(partial(_inflated, body, encoding, most))
 
 
 def shortcut(app: FastAPI) -> ASGIApp:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
+from collections.abc import Sequence
 from itertools import islice
 
 from msgspec.structs import asdict
@@ -12,7 +13,7 @@ from pydantic import BaseModel, Field
 from activebroker.filters.partitioned.part import MERGER
 from activebroker.http.views.graph import Edge, Node, Outline, edge_of, node_of, total
 from activebroker.http.views.topology import Topology, Vertex, text_of
-from activebroker.protocol.status import EndedMove, MoveStatus, PoolStatus
+from activebroker.protocol.status import DeviceStatus, EndedMove, MoveStatus, PoolStatus
 
 LISTED = 50
 
@@ -57,6 +58,13 @@ class Device(BaseModel):
     dropped: int
 
 
+class Fleet(BaseModel):
+    present: int
+    absent: int
+    backlog: int = Field(description="Unacknowledged events in all spools, as last reported.")
+    saved: int = Field(description="Bytes that small devices have not had to send.")
+
+
 class Actors(BaseModel):
     running: int
     wanted: int
@@ -87,6 +95,7 @@ class Details(BaseModel):
     log: tuple[int, int] | None = Field(description="Its first position, and its next.")
     connectors: list[Connector]
     devices: list[Device] = Field(description="The first ones, absent before open.")
+    fleet: Fleet | None = Field(default=None, description="The sums over all its devices.")
     gaps: list[tuple[float, str]] = Field(description="The latest first: its time, and its text.")
     actors: Actors | None = Field(default=None, description="Those of its RayPlace.")
 
@@ -229,6 +238,13 @@ def _details(vertex: Vertex, pools: list[PoolStatus]) -> Details:
         log=next((each.log for each in stages if each.log), None),
         connectors=[Connector(**asdict(each)) for each in vertex.connectors[:LISTED]],
         devices=[Device(**asdict(each)) for each in channel.devices[:LISTED] if is_own],
+        fleet=_fleet(channel.devices) if is_own and channel.devices else None,
         gaps=[(each.time, str(each)) for each in channel.gaps[::-1][:LISTED]],
         actors=next((_actors(e) for e in pools if is_own and e.channel == channel.name), None),
     )
+
+
+def _fleet(devices: Sequence[DeviceStatus]) -> Fleet:
+    absent = sum(each.absent_since is not None for each in devices)
+    backlog, saved = sum(each.backlog for each in devices), sum(each.saved for each in devices)
+    return Fleet(present=len(devices) - absent, absent=absent, backlog=backlog, saved=saved)

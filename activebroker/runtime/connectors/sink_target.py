@@ -13,8 +13,8 @@ from activebroker.io import Context, Sink, Url
 from activebroker.io.driver.monitor import FIRST_WAIT, Monitor, is_final
 from activebroker.io.failures import catching_panics
 from activebroker.io.schemes import SINKS, sink_at
-from activebroker.io.sink import DivisibleSink
-from activebroker.io.url import FILE, POSTGRESQL
+from activebroker.io.sink import DivisibleSink, SpoolingSink
+from activebroker.io.url import FILE, HUB, POSTGRESQL
 from activebroker.node.inputs import Input
 from activebroker.protocol.roles import SinkRole
 from activebroker.protocol.specs import ConnectorSpec
@@ -31,8 +31,10 @@ class NotAdded(ConnectionError):
 def opens_at_once(stage: StageSpec) -> bool:
     """Others open with their first event: in a move, the old place may still be writing."""
     assert isinstance(stage.role, SinkRole)
-    if stage.role.is_new or stage.checkpoint is None:
-        return stage.role.is_new
+    if stage.role.is_new or stage.role.sink.url.startswith(HUB):  # its spool may have a backlog
+        return True
+    if stage.checkpoint is None:
+        return False
     from activebroker.io.files.sink import rolls  # slow to import
 
     try:
@@ -124,6 +126,8 @@ class SinkTarget:
         """`error` holds up a sink that retries by itself."""
         so_far = self._monitor.activity
         counts = {"written": so_far.written + written, "failed": so_far.failed + refused}
+        if isinstance(self._sink, SpoolingSink):
+            error = self._sink._hindrance()
         if error is None:
             self._monitor.works("running", **counts)
         else:

@@ -47,7 +47,7 @@ class SpoolThread:
         self.hindrance = ""
         self.is_disowned = False  # in the child of a fork
         self.ended: ActiveBrokerError | None = None
-        self._host: _Host | None = None
+        self._host: NodeHost | None = None
         self._calls: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._awake, self._turned = threading.Event(), threading.Condition()
         self._write_due = self._expiry_due = 0.0
@@ -92,7 +92,7 @@ class SpoolThread:
         self._checkpoints.close()
         self._checkpoints = CheckpointFiles(self.folder, threading.Lock())
         runtime.stages.use_spool(self._checkpoints)
-        self._host = _Host(runtime, key, self._awake.set)
+        self._host = NodeHost(runtime, key, self._awake.set)
         self._awake.set()
 
     def stop(self) -> None:
@@ -124,7 +124,7 @@ class SpoolThread:
         with self._turned:
             self._turned.notify_all()
 
-    def _turn(self, host: _Host | None) -> float:
+    def _turn(self, host: NodeHost | None) -> float:
         """Returns the seconds until the next one."""
         while self._calls:
             action, future = self._calls.popleft()
@@ -189,7 +189,7 @@ class SpoolThread:
             buffer.hold(why)
 
 
-class _Host:
+class NodeHost:
     """See `activebroker.spool.forwarder.Host`."""
 
     now: Callable[[], float] = staticmethod(time.monotonic)

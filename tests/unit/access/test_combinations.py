@@ -5,11 +5,14 @@ from dataclasses import dataclass
 from functools import cached_property
 
 import pytest
+from http_for_tests import KEY as PORT_KEY
+from http_for_tests import embedded
 from members_for_tests import ANYWHERE, KEY, Setting
 
 import activebroker as ab
 from activebroker.core.combinations import REFUSALS, combine, conflicts, objection
 from activebroker.core.combinations import Feature as F
+from activebroker.device import Device
 from activebroker.windows import Aggregate, Count, Tumbling
 from ray_deploy import RayPlace
 from tests.support.brokers_for_tests import until
@@ -99,6 +102,13 @@ class Scene:
         until(lambda: got, "the source has a supplier")
         derived.move("supplier")
 
+    def move_to_small_device(self):
+        hub = self.stack.enter_context(embedded())
+        derived = hub.channel("hits", Hit).derive(Counts, at="dallas")
+        with Device(hub.url, PORT_KEY, name="a", spool=self.get("tmp_path") / "a.db") as device:
+            device.supplier("hits").flush(acknowledged=True)
+        derived.move("supplier")
+
     def move_with_device(self, code, at, to):
         served = self.served
         derived = served.owner.channel("hits", Hit).derive(code, at=at)
@@ -143,6 +153,7 @@ class Scene:
 ATTEMPTS = {
     (F.AT_SUPPLIER, F.SHARED): lambda s: s.hits.derive(having(Counts, shared=True)),
     (F.MOVE_TO_SUPPLIER, F.SOURCE): Scene.move_to_source,
+    (F.MOVE_TO_SUPPLIER, F.SMALL_DEVICE): Scene.move_to_small_device,
     (F.OFFLOAD_ALL, F.RELAY): Scene.offload_twice,
     (F.LOG, F.SIBLINGS): Scene.log_siblings,
     (F.MOVE, F.FILTER_BESIDE): Scene.move_parent,

@@ -385,7 +385,7 @@ write("blocked.csv", "card\\n1")
 DECLARED = (
     *("weather.add_source", "delta://lake/orders", "shop.desc", "debezium", "oauth_cb"),
     *("s3://lake/logs/", "s3://lake/exports", "report.csv.gz", "totals.add_sink(url"),
-    *("/var/log/auth.log", "SLACK_URL", "blocked.csv"),
+    *("/var/log/auth.log", "SLACK_URL", "blocked.csv", "HUB_TOKEN"),
 )
 # These need a cluster, packages from an index, or a server that answers.
 ONLY_COMPILED = (

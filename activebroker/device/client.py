@@ -1,0 +1,370 @@
+"""What a program on a small device uses: a `Device`, and its suppliers.
+
+`publish` writes to the spool in the caller's thread. Each supplier has a thread that runs its
+`Uplink`, so one channel's back-pressure holds up no other.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import ssl
+import threading
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Literal, Self
+
+from activebroker.core.errors import (
+    AccessDenied,
+    ActiveBrokerError,
+    Closed,
+    DeadlineExceeded,
+    EventRefused,
+    InvalidOption,
+    NameTaken,
+    check_text,
+)
+from activebroker.device.connection import Connection, Hub, tls_for
+from activebroker.device.contents import text_of
+from activebroker.device.sender import Sender, log
+from activebroker.device.spool import DiskFull, Lane, Refusal, Spool, size_of
+from activebroker.device.uplink import Uplink
+
+PROMPT = 2.0  # seconds that opening a supplier waits for a broker
+CLOSING = 5.0  # seconds that closing sends for
+LONGEST_NAME = 200
+
+
+class Device:
+    """Publishes JSON objects through a spool, exactly once, with only the standard library.
+
+    `url`
+        The HTTP port of a broker, or a list of them, which are tried in turn.
+    `token`
+        A member's token with the role `publish`, or the fabric's key.
+    `name`
+        The name of the device's suppliers, which no other device of their channels may have.
+    `spool`
+        The SQLite file in which events wait. The next run sends what this one has left.
+    `max_bytes`, `when_full`
+        When the spool has so many bytes of events, or its disk is full, `publish` waits. With
+        `"drop_oldest"` the oldest events are dropped instead, and consumers get a gap.
+    `ca`
+        A PEM file with the authorities to trust in place of the system's, or an `ssl.SSLContext`.
+    `proxy`
+        An HTTP proxy. By default that of `https_proxy` and `no_proxy`; `""` for none.
+    `plain`
+        Allows `http://` beyond loopback, which exposes the token.
+    `heartbeat`
+        The seconds between the requests of an idle supplier.
+    `interval`
+        The seconds for which events that nobody wants, and acknowledgements, may wait.
+
+    Raises InvalidOption, InvalidName, LogInUse, LogDamaged and LogUnavailable. It needs no broker.
+    """
+
+    def __init__(
+        self,
+        url: str | Sequence[str],
+        token: str,
+        *,
+        name: str,
+        spool: str | os.PathLike[str],
+        max_bytes: int = 1 << 28,
+        when_full: Literal["block", "drop_oldest"] = "block",
+        ca: str | os.PathLike[str] | ssl.SSLContext | None = None,
+        proxy: str | None = None,
+        plain: bool = False,
+        heartbeat: float = 120.0,
+        interval: float = 5.0,
+    ) -> None:
+        check_text(name, "name", LONGEST_NAME)
+        is_file = isinstance(spool, str | os.PathLike) and os.fspath(spool) not in ("", ":memory:")
+        _check("spool", spool, is_file, "the path of a file")
+        _check("max_bytes", max_bytes, type(max_bytes) is int and max_bytes > 0, "an int above 0")
+        modes = "block", "drop_oldest"
+        _check("when_full", when_full, when_full in modes, "'block' or 'drop_oldest'")
+        for option, seconds, least in ("heartbeat", heartbeat, 1), ("interval", interval, 0.01):
+            is_valid = isinstance(seconds, int | float) and least <= seconds <= 3600
+            _check(option, seconds, is_valid, f"from {least} to 3600 seconds")
+        self.name = name
+        self._hub = Hub([url] if isinstance(url, str) else url, token, tls_for(ca), proxy, plain)
+        self._max_bytes, self._drops = max_bytes, when_full == "drop_oldest"
+        self._pace = heartbeat, min(interval, heartbeat)
+        self._changed = threading.Condition()  # it guards the spool and all uplinks
+        self._senders: dict[Lane, Sender] = {}
+        self._is_closed, self._process = False, os.getpid()
+        self._spool = Spool(spool, name)
+        try:
+            senders = [self._sender(lane) for lane in self._spool.lanes.values()]
+        except BaseException:
+            self._spool.close()
+            raise
+        for each in senders:
+            each.start()
+
+    def supplier(self, channel: str, name: str | None = None) -> DeviceSupplier:
+        """Open a supplier of a channel, by default under the device's name.
+
+        Waits up to 2 s for a broker. Raises AccessDenied if one refuses the token meanwhile, and
+        NameTaken if this device has the supplier open. Other errors are logged, and retried.
+        """
+        with self._locked():
+            supplier = self._open(channel, self.name if name is None else name)
+            uplink = supplier._uplink
+            self._changed.wait_for(lambda: uplink.is_present or uplink.error, PROMPT)
+            if isinstance(uplink.error, AccessDenied):
+                uplink.is_open = False
+                raise _again(uplink.error)
+        return supplier
+
+    def close(self, timeout: float = CLOSING) -> None:
+        """Put all events on disk, and send for up to `timeout` seconds. It ends no stream."""
+        if self._is_closed or self._process != os.getpid():
+            return
+        senders = list(self._senders.values())
+        try:
+            with self._changed:
+                self._release(senders, timeout)
+        finally:
+            with self._changed:
+                self._is_closed = True
+                for each in senders:
+                    each.abort()
+                self._spool.close()
+                self._changed.notify_all()
+            for each in senders:
+                each.join()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<device {self.name!r}>"
+
+    def _open(self, channel: str, name: str) -> DeviceSupplier:
+        check_text(channel, "channel")
+        check_text(name, "name", LONGEST_NAME)
+        with self._locked():
+            sender = self._sender(self._spool.lane(channel, name))
+            if sender.uplink.is_open:
+                raise NameTaken(f"Supplier {name!r} of channel {channel!r} is open already.")
+            sender.uplink.is_open = True
+            sender.start()
+        return DeviceSupplier(self, sender)
+
+    def _sender(self, lane: Lane) -> Sender:
+        if lane not in self._senders:
+            connection = Connection(self._hub, lane.channel, lane.name)
+            uplink = Uplink(lane, *self._pace, random.random)
+            self._senders[lane] = Sender(uplink, connection, self._changed)
+        return self._senders[lane]
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        if self._process != os.getpid():
+            raise Closed("The device belongs to the process that this one was forked from.")
+        with self._changed:
+            self._check_open()
+            yield
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise Closed(f"Device {self.name!r} was closed.")
+
+    def _release(self, senders: Sequence[Sender], timeout: float) -> None:
+        """Publish no more, and wait while a broker takes what is left."""
+        self._spool.sync()
+        for each in senders:
+            each.uplink.is_open = False
+            each.wake()
+        uplinks = [each.uplink for each in senders]
+        self._changed.wait_for(lambda: all(e.is_finished or e.error for e in uplinks), timeout)
+        for lane in (each.lane for each in uplinks):
+            if left := lane.published - lane.state.kept:
+                text = "%d events of channel %r stay in the spool %s for the next run."
+                log.warning(text, left, lane.channel, self._spool.path)
+
+    def _append(
+        self, lane: Lane, events: Sequence[tuple[int, str]], timeout: float, mark: bytes | None
+    ) -> None:
+        """Add events to the spool when it has room for them."""
+        nbytes, end = sum(size_of(text) for _, text in events), time.monotonic() + timeout
+        if nbytes > self._max_bytes:
+            raise EventRefused(
+                f"The events have {nbytes:,} bytes, and the spool holds {self._max_bytes:,}. "
+                "Publish fewer at a time, or raise max_bytes."
+            )
+        while True:
+            why = f"The spool {self._spool.path} is full"
+            try:
+                if self._spool.nbytes + nbytes <= self._max_bytes:
+                    self._spool.check_room()
+                    lane.append(events, mark)
+                    return
+            except DiskFull as error:
+                why = str(error).removesuffix(".")
+            step = max(nbytes, min(self._max_bytes, self._spool.nbytes) // 16)
+            if self._drops and self._spool.drop_oldest(step):
+                continue
+            if (left := end - time.monotonic()) <= 0:
+                senders = (e for e in self._senders.values() if not e.uplink.is_settled)
+                raise DeadlineExceeded(
+                    f"{why} after {timeout:g} s. {next((e.hindrance for e in senders), '')} Make "
+                    "room, or choose when_full='drop_oldest'."
+                )
+            with self._hurrying(self._senders.values()):
+                self._changed.wait(min(left, 1.0))
+            self._check_open()
+
+    @contextmanager
+    def _hurrying(self, senders: Iterable[Sender]) -> Iterator[None]:
+        own = list(senders)
+        for each in own:
+            each.hurry(1)
+        try:
+            yield
+        finally:
+            for each in own:
+                each.hurry(-1)
+
+
+class DeviceSupplier:
+    """Publishes events to one channel. Get it from `Device.supplier`."""
+
+    def __init__(self, device: Device, sender: Sender) -> None:
+        self._device, self._sender = device, sender
+        self._uplink, self._lane = sender.uplink, sender.uplink.lane
+        self.channel, self.name = self._lane.channel, self._lane.name
+        self._refused = self._lane.state.refused  # those that the program has heard of
+        self._is_closed = False
+
+    @property
+    def published(self) -> int:
+        """How many events were published, in all runs."""
+        return self._lane.published
+
+    @property
+    def backlog(self) -> int:
+        """How many events in the spool are not acknowledged."""
+        return self._lane.published - self._lane.state.kept
+
+    @property
+    def dropped(self) -> int:
+        """How many events the spool has dropped before they were acknowledged."""
+        return self._lane.state.dropped
+
+    @property
+    def refused(self) -> list[Refusal]:
+        """The last 100 events that the fabric has refused, with `seq`, `content` and `reason`."""
+        with self._device._locked():
+            return self._lane.refusals()
+
+    @property
+    def error(self) -> ActiveBrokerError | None:
+        """Why the last request has failed; None if a broker has answered it."""
+        return self._uplink.error
+
+    def publish(self, content: Any, timeout: float = 60.0) -> None:
+        """Put a dict or a dataclass into the spool. From then on it survives a kill.
+
+        Raises EventRefused if JSON cannot hold it, DeadlineExceeded if the spool is still full
+        after `timeout` seconds, and Closed.
+        """
+        self._append([(time.time_ns(), text_of(content))], timeout)
+
+    def publish_batch(self, contents: Iterable[Any], timeout: float = 60.0) -> int:
+        """Publish many events, all or none; return how many. Raises as `publish` does."""
+        now = time.time_ns()
+        self._append(events := [(now, text_of(each)) for each in contents], timeout)
+        return len(events)
+
+    def flush(self, timeout: float = 60.0, *, acknowledged: bool = False) -> None:
+        """Wait until the events survive a power cut; with `acknowledged`, until all subscribers
+        have acknowledged them.
+
+        Raises DeadlineExceeded with the cause, AccessDenied for a token that has ended, and once
+        EventRefused for events that do not fit the channel's type.
+        """
+        device, uplink, lane = self._device, self._uplink, self._lane
+        with device._locked():
+            lane.spool.sync()
+            if not acknowledged:
+                return
+            upto = lane.published
+
+            def is_done() -> bool:
+                is_known = uplink.is_present or uplink.is_finished or upto > 0
+                has_ends = any(ends for seq, ends in lane.state.boundaries if seq <= upto)
+                return is_known and lane.state.acknowledged >= upto and not has_ends
+
+            def is_over() -> bool:
+                return is_done() or isinstance(uplink.error, AccessDenied) or device._is_closed
+
+            with device._hurrying([self._sender]):
+                device._changed.wait_for(is_over, min(timeout, threading.TIMEOUT_MAX))
+            device._check_open()
+            if not is_done() and isinstance(uplink.error, AccessDenied):
+                raise _again(uplink.error)
+            if not is_done():
+                raise DeadlineExceeded(
+                    f"{self.backlog:,} events of channel {self.channel!r} are not acknowledged "
+                    f"after {timeout:g} s, and stay in the spool. {self._sender.hindrance}"
+                ) from uplink.error
+            self._report_refused()
+
+    def close(self, *, keep: bool = True, timeout: float = CLOSING) -> None:
+        """Publish no more, and send for up to `timeout` seconds.
+
+        With `keep=False` the stream ends after its events: filters run `on_end` and drop their
+        state, and no watermark waits for the device. Otherwise the next run continues it.
+        """
+        if self._is_closed or self._device._is_closed:
+            return
+        with self._device._locked():
+            if not keep:
+                self._uplink.end()
+            self._is_closed = True
+            self._device._release([self._sender], timeout)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<supplier {self.name!r} of channel {self.channel!r}>"
+
+    def _append(
+        self, events: Sequence[tuple[int, str]], timeout: float, mark: bytes | None = None
+    ) -> None:
+        with self._device._locked():
+            if self._is_closed or not self._uplink.is_open:
+                raise Closed(f"Supplier {self.name!r} was closed.")
+            self._device._append(self._lane, events, timeout, mark)
+            self._sender.wake()
+
+    def _report_refused(self) -> None:
+        count, self._refused = self._lane.state.refused - self._refused, self._lane.state.refused
+        if count:
+            last = "".join(f" The last: {each.reason}" for each in self._lane.refusals()[-1:])
+            raise EventRefused(
+                f"Channel {self.channel!r} has refused {count:,} events, and has all others. "
+                f"`refused` lists them.{last}",
+                count=count,
+            )
+
+
+def _check(option: str, value: object, is_valid: bool, expected: str) -> None:
+    if not is_valid:
+        raise InvalidOption(f"{option} is {expected}, got {value!r}.", option=option)
+
+
+def _again(error: ActiveBrokerError) -> ActiveBrokerError:
+    """A copy of an error of the sender's thread, for the program's."""
+    return type(error)(f"{error} The events stay in the spool.", cause=error.cause)

@@ -1,0 +1,155 @@
+"""Applies what the fabric wants to spooled events: a predicate, fields, and the progress of time.
+
+The port has reduced the predicate to what JSON values can answer (`spool/selections.py`). An event
+that the device cannot judge is sent.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+Content = dict[str, Any]
+_CLASSES: Mapping[str, type] = {
+    "integer": int,
+    "number": float,
+    "string": str,
+    "boolean": bool,
+    "null": type(None),
+}
+_ISO = re.compile(
+    r"(19|2[01])\d\d-\d\d-\d\d[T ]([01]\d|2[0-3]):[0-5]\d:[0-5]\d"
+    r"(\.\d{1,9})?(Z|[+-][01]\d:[0-5]\d)?",
+    re.ASCII,
+)
+
+
+class Row(NamedTuple):
+    """An event in the spool."""
+
+    seq: int
+    time: int  # of publication, in nanoseconds since 1970
+    text: str  # its content as JSON
+
+
+class Selected(NamedTuple):
+    rows: list[Row]
+    has_wanted: bool  # False: the rows only advance event time
+
+
+def as_json(value: object, default: Callable[[Any], Any] | None = None) -> str:
+    return json.dumps(
+        value, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=default
+    )
+
+
+class _Condition:
+    """A predicate on JSON objects. `types` names the JSON types for which it holds, by key."""
+
+    def __init__(self, given: Mapping[str, Any]) -> None:
+        # Imported late: they take most of the start-up time, and many channels have no predicate.
+        from predicate_extract.algebra.wire import from_json
+        from predicate_extract.backends.compiled import compiled
+
+        self._holds = compiled(from_json(json.dumps(given["predicate"])))
+        types = given.get("types", {}).items()
+        self._classes = {key: {_CLASSES[name] for name in names} for key, names in types}
+
+    def __call__(self, content: Content) -> bool | None:
+        """None if the predicate raises, or if the port would first convert a value."""
+        try:
+            if self._classes:
+                content = {key: _fit(content[key], own) for key, own in self._classes.items()}
+            return bool(self._holds(content))
+        except Exception:  # noqa: BLE001 - the filter decides about such an event
+            return None
+
+
+def _fit(value: Any, classes: set[type]) -> Any:
+    if type(value) in classes:
+        return value
+    if type(value) is int and float in classes and float(value) == value:
+        return float(value)
+    raise TypeError
+
+
+class _Clock:
+    """The event time of a filter below. Only events that satisfy all of `within` advance it."""
+
+    def __init__(self, given: Mapping[str, Any]) -> None:
+        self._key, self._forms, self._last = given["key"], given["forms"], given["last"]
+        self._within = [_Condition(each) for each in given["within"]]
+
+    def time_of(self, row: Row, content: Content) -> float | None:
+        """None if only the port can tell."""
+        for condition in self._within:
+            if not (holds := condition(content)):
+                return None if holds is None else -math.inf
+        if self._key is None:
+            return row.time
+        value = content.get(self._key)
+        if type(value) is str:
+            return self._seconds(value)
+        is_known = type(value) in (_CLASSES.get(each) for each in self._forms)
+        return value if is_known and abs(value) < self._last else None  # type: ignore[arg-type]
+
+    def _seconds(self, text: str) -> float | None:
+        found = _ISO.fullmatch(text)
+        if not found or ("offset" if found[4] else "local") not in self._forms:
+            return None
+        try:
+            time = datetime.fromisoformat(text)
+        except ValueError:
+            return None
+        return time.replace(tzinfo=time.tzinfo or UTC).timestamp()
+
+
+class Selection:
+    """One version of what is wanted. Without arguments, it selects everything."""
+
+    def __init__(self, given: Mapping[str, Any] | None = None) -> None:
+        given = given or {}
+        self.version: str = given.get("version", "")
+        self._fields = frozenset(given["fields"]) if "fields" in given else None
+        try:
+            self._where = _Condition(given["where"]) if "where" in given else None
+            self._clocks = [_Clock(each) for each in given.get("clocks", ())]
+        except (ValueError, LookupError):  # it is of a later release, or needs RE2
+            self._where, self._clocks = None, []
+
+    def apply(self, rows: Sequence[Row]) -> Selected:
+        """Return the rows to send, with only the wanted fields."""
+        if self._where is None and self._fields is None:
+            return Selected(list(rows), bool(rows))
+        contents = [json.loads(row.text) for row in rows]
+        where = self._where or (lambda content: True)
+        wanted = {n for n, content in enumerate(contents) if where(content) is not False}
+        sent = set(wanted)
+        for clock in self._clocks:
+            times = list(map(clock.time_of, rows, contents))
+            sent.update(_leaders(times, wanted))
+        return Selected([self._cut(rows[n], contents[n]) for n in sorted(sent)], bool(wanted))
+
+    def _cut(self, row: Row, content: Content) -> Row:
+        if (fields := self._fields) is None:
+            return row
+        kept = {k: v for k, v in content.items() if k in fields or k.partition(".")[0] in fields}
+        return row._replace(text=as_json(kept))
+
+
+def _leaders(times: Sequence[float | None], wanted: set[int]) -> set[int]:
+    """The events by which a watermark moves as it would with all: the newest one before each event
+    that is sent and behind it, and the newest of all. Compare `matching/thinning.py`."""
+    found, newest, leader = set(), -math.inf, None
+    for index, time in enumerate(times):
+        if time is not None and time > newest:
+            newest, leader = time, index
+        elif leader is not None and (time is None or (index in wanted and time <= newest)):
+            found.add(leader)
+        if time is None:
+            found.add(index)
+    return found if leader is None else found | {leader}

@@ -1,0 +1,104 @@
+"""The thread that drives an `Uplink` with the clock and a connection."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from threading import Condition, Event, Thread
+from typing import Any
+
+from activebroker.core.errors import ActiveBrokerError, ProtocolError
+from activebroker.device.connection import Connection, TooLarge
+from activebroker.device.uplink import Uplink, Upload
+
+log = logging.getLogger("activebroker.device")
+LINGER = 0.01  # seconds in which events gather while no upload is due
+
+
+class Sender:
+    """The thread that carries the uploads of one supplier. `changed` is the device's lock."""
+
+    def __init__(self, uplink: Uplink, connection: Connection, changed: Condition) -> None:
+        self.uplink, self.connection, self._changed = uplink, connection, changed
+        self._awake, self._aborted = Event(), Event()
+        self._thread = Thread(target=self._run, name="activebroker device", daemon=True)
+        self._waiters, self._said = 0, ""
+        self.wake: Callable[[], None] = self._awake.set
+
+    @property
+    def hindrance(self) -> str:
+        uplink = self.uplink
+        return str(uplink.error or uplink.waits_for or "A subscriber or the link is behind.")
+
+    def start(self) -> None:
+        if self._thread.ident is None:
+            self._thread.start()
+        self.wake()
+
+    def hurry(self, waiters: int) -> None:
+        self._waiters += waiters
+        self.uplink.is_urgent = self._waiters > 0
+        self.wake()
+
+    def abort(self) -> None:
+        self._aborted.set()
+        self.connection.abort()
+        self.wake()
+
+    def join(self) -> None:
+        if self._thread.ident is not None:
+            self._thread.join(1.0)  # nothing interrupts a name look-up or a connect
+
+    def _run(self) -> None:
+        try:
+            while not self._aborted.is_set():
+                self._awake.clear()
+                if (wait := self._turn()) > 0:
+                    if self.uplink.is_finished:
+                        self.connection.close()
+                    if self._aborted.wait(LINGER):
+                        return
+                    self._awake.wait(None if wait == math.inf else max(0.0, wait - LINGER))
+        finally:
+            self.connection.close()
+
+    def _turn(self) -> float:
+        """Make an upload if one is due. Returns the seconds until the next one."""
+        uplink = self.uplink
+        try:
+            with self._changed:
+                if wait := math.inf if self._aborted.is_set() else uplink.due(time.monotonic()):
+                    return wait
+                upload = uplink.upload(time.monotonic())
+            receipt = self.connection.post(upload.body, upload.head["wait"])
+            self._settle(partial(self._answered, upload, receipt))
+        except TooLarge as error:
+            self._settle(partial(uplink.too_large, upload, error))
+        except ActiveBrokerError as error:
+            self._settle(partial(uplink.failed, error))
+        except Exception as error:  # noqa: BLE001 - the thread has to live, and the program to know
+            fault = ProtocolError(f"An upload has failed with {error!r}.")
+            fault.__cause__ = error
+            self._settle(partial(uplink.failed, fault))
+        return 0.0
+
+    def _answered(self, upload: Upload, receipt: Mapping[str, Any], now: float) -> None:
+        lane, before = self.uplink.lane, self.uplink.lane.state.refused
+        self.uplink.answered(upload, receipt, now)
+        if count := lane.state.refused - before:
+            last = "".join(each.reason for each in lane.refusals()[-1:])
+            log.error("Channel %r has refused %d events. The last: %s", lane.channel, count, last)
+
+    def _settle(self, change: Callable[[float], None]) -> None:
+        with self._changed:
+            if self._aborted.is_set():
+                return
+            change(time.monotonic())
+            self._changed.notify_all()
+            said, self._said = self._said, str(self.uplink.error or self.uplink.waits_for)
+        if self._said and self._said != said:
+            channel = self.uplink.lane.channel
+            log.warning("The events of channel %r stay in the spool. %s", channel, self._said)

@@ -1,0 +1,294 @@
+"""The spool of a small device: one SQLite file. `docs/internals/stored-formats.md` has its tables.
+
+An event is committed when `append` returns, so it survives a kill. Only `sync` and a durable
+`store` wait for the disk. One thread at a time may use a spool.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from activebroker.core.errors import InvalidOption, LogDamaged, LogInUse, LogUnavailable
+from activebroker.device.selection import Row
+
+FORMAT = 1
+APPLICATION = 0x41427370  # SQLite's mark for the program that owns a file
+OVERHEAD = 32  # bytes that an event takes beside its JSON
+RESERVE = 1 << 20  # bytes of disk with which a full disk can still record acknowledgements
+MOST_REFUSED = 100  # records that are kept for each supplier
+_SCHEMA = (
+    "CREATE TABLE notes (name TEXT PRIMARY KEY, value) WITHOUT ROWID",
+    "CREATE TABLE suppliers (id INTEGER PRIMARY KEY, channel TEXT, name TEXT, state TEXT)",
+    "CREATE TABLE events (supplier INTEGER, seq INTEGER, time INTEGER, content TEXT,"
+    " PRIMARY KEY (supplier, seq)) WITHOUT ROWID",
+    "CREATE TABLE refused (supplier INTEGER, seq INTEGER, content TEXT, reason TEXT,"
+    " PRIMARY KEY (supplier, seq)) WITHOUT ROWID",
+    f"PRAGMA application_id = {APPLICATION}",
+    f"PRAGMA user_version = {FORMAT}",
+)
+_BYTES = f"coalesce(sum(length(CAST(content AS BLOB)) + {OVERHEAD}), 0)"
+
+
+class State(NamedTuple):
+    """How far a supplier has come. It is stored as a JSON object."""
+
+    acknowledged: int = 0  # the fabric has the events before it, or a gap for them
+    kept: int = 0  # the oldest event in the spool; those from `acknowledged` up to it were dropped
+    stream: int | None = None  # of the events before the first boundary, once the fabric names it
+    # Where later streams begin, each with whether the stream before it ends there for its filters.
+    boundaries: tuple[tuple[int, bool], ...] = ()
+    memo: str = ""  # of the port
+    dropped: int = 0
+    refused: int = 0
+    saved: int = 0  # bytes that the selection has kept off the link
+
+
+class Refusal(NamedTuple):
+    """An event that the fabric has not taken."""
+
+    seq: int
+    content: dict[str, Any]
+    reason: str
+
+
+class DiskFull(LogUnavailable):
+    """The disk has no room for a write."""
+
+
+class Spool:
+    """Holds the file's lock until `close`. Raises LogInUse, LogDamaged and LogUnavailable."""
+
+    def __init__(self, path: str | os.PathLike[str], device: str) -> None:
+        self.path = Path(path)
+        self.lanes: dict[tuple[str, str], Lane] = {}  # by channel and name
+        self._reserve = self.path.with_name(f"{self.path.name}-reserve")
+        self._is_synced = False
+        with self._errors():
+            self.path.parent.mkdir(parents=True, exist_ok=True)
+            self._db = sqlite3.connect(self.path, 0, isolation_level=None, check_same_thread=False)
+        try:
+            with self._errors():
+                self._load(device)
+        except BaseException:
+            self._db.close()
+            raise
+        self._has_reserve = self._fill_reserve()
+
+    def _load(self, device: str) -> None:
+        self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
+        is_new = not self._one("SELECT count(*) FROM sqlite_master")
+        if not is_new and self._one("PRAGMA application_id") != APPLICATION:
+            raise LogDamaged(f"{self.path} is another program's database. Choose another spool.")
+        if (version := self._one("PRAGMA user_version")) > FORMAT:
+            raise LogUnavailable(
+                f"The spool {self.path} has format {version}, and this release reads up to "
+                f"{FORMAT}. Use the newer release that has written it."
+            )
+        # Each event rewrites a page, so small pages spare flash memory.
+        for pragma in ("page_size=1024", "journal_mode=WAL", "wal_autocheckpoint=500"):
+            self._db.execute(f"PRAGMA {pragma}")
+        self._db.execute("PRAGMA secure_delete = OFF")
+        self._db.execute("PRAGMA synchronous = NORMAL")
+        if is_new:
+            with self.transaction(durable=True):
+                for statement in _SCHEMA:
+                    self._db.execute(statement)
+                self.note("id", os.urandom(12).hex())
+                self.note("device", device)
+        self.id: str = self.noted("id")
+        if (owner := self.noted("device")) != device:
+            raise InvalidOption(
+                f"The spool {self.path} belongs to the device {owner!r}, not to {device!r}. Give "
+                "each device a spool of its own, and leave spools out of disk images."
+            )
+        for id, channel, name, state in self._db.execute("SELECT * FROM suppliers").fetchall():
+            found = json.loads(state)
+            found["boundaries"] = tuple(map(tuple, found["boundaries"]))
+            self.lanes[channel, name] = Lane(self, id, channel, name, State(**found))
+
+    @property
+    def nbytes(self) -> int:
+        return sum(each.nbytes for each in self.lanes.values())
+
+    def lane(self, channel: str, name: str) -> Lane:
+        """Return the lane of a supplier; a new one if the spool has none."""
+        if (channel, name) not in self.lanes:
+            with self.transaction():
+                row = channel, name, json.dumps(State()._asdict())
+                id = self.run("INSERT INTO suppliers VALUES (NULL, ?, ?, ?)", *row).lastrowid
+            self.lanes[channel, name] = Lane(self, id or 0, channel, name, State())
+        return self.lanes[channel, name]
+
+    def noted(self, name: str) -> Any:
+        return self._one("SELECT (SELECT value FROM notes WHERE name = ?)", name)
+
+    def note(self, name: str, value: str | bytes) -> None:
+        """Store a value, within a transaction."""
+        self.run("INSERT OR REPLACE INTO notes VALUES (?, ?)", name, value)
+
+    def drop_oldest(self, nbytes: int) -> bool:
+        """Drop at least so many bytes of the supplier with the oldest event, or all of its events.
+        Returns False if the spool is empty."""
+        firsts = ((e.read(e.state.kept, e.published, 1), e) for e in self.lanes.values())
+        if not (found := [(rows[0].time, lane) for rows, lane in firsts if rows]):
+            return False
+        _, lane = min(found, key=lambda each: each[0])
+        state = lane.state
+        kept = lane.read(state.kept, lane.published, nbytes)[-1].seq + 1
+        lane.store(state._replace(kept=kept, dropped=state.dropped + kept - state.kept))
+        return True
+
+    def sync(self) -> None:
+        """Make all events survive a power cut."""
+        if not self._is_synced:
+            with self.transaction(durable=True):
+                self.note("synced", os.urandom(4))  # SQLite syncs only a commit that writes
+
+    def check_room(self) -> None:
+        """Raise DiskFull while new events would use up the space of the reserve."""
+        self._has_reserve = self._has_reserve or self._fill_reserve()
+        if not self._has_reserve and self._one("PRAGMA freelist_count") < 64:
+            raise DiskFull(f"The disk of the spool {self.path} is full.")
+
+    def run(self, statement: str, *values: object) -> sqlite3.Cursor:
+        with self._errors():
+            return self._db.execute(statement, values)
+
+    def rows(self, statement: str, *values: object) -> Iterator[Any]:
+        with self._errors():
+            yield from self._db.execute(statement, values)
+
+    @contextmanager
+    def transaction(self, durable: bool = False) -> Iterator[None]:
+        with self._errors():
+            if durable:
+                self._db.execute("PRAGMA synchronous = FULL")
+            try:
+                self._db.execute("BEGIN")
+                with self._db:
+                    yield
+            finally:
+                if durable:
+                    self._db.execute("PRAGMA synchronous = NORMAL")
+        self._is_synced = durable
+
+    def close(self) -> None:
+        self._db.close()
+
+    def _one(self, statement: str, *values: object) -> Any:
+        return self.run(statement, *values).fetchone()[0]
+
+    def _fill_reserve(self) -> bool:
+        try:
+            with self._reserve.open("ab") as file:
+                if hasattr(os, "posix_fallocate"):
+                    os.posix_fallocate(file.fileno(), 0, RESERVE)
+                else:
+                    file.write(bytes(max(0, RESERVE - file.tell())))
+        except OSError:
+            self._spend_reserve()
+            return False
+        return True
+
+    def _spend_reserve(self) -> None:
+        self._has_reserve = False
+        with suppress(OSError):
+            self._reserve.unlink()
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except LogUnavailable:
+            raise
+        except (sqlite3.Error, OSError) as error:
+            code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+            if code == sqlite3.SQLITE_FULL:
+                self._spend_reserve()
+                raise DiskFull(f"The disk of the spool {self.path} is full.") from error
+            if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+                text = f"The spool {self.path} is open in another device. Close that one first."
+                raise LogInUse(text) from error
+            if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                text = f"The spool {self.path} is damaged, or is no spool: {error}. Move it away."
+                raise LogDamaged(text) from error
+            raise LogUnavailable(
+                f"The spool {self.path} cannot be used: {error}. It has to be a writable file on "
+                "a local disk."
+            ) from error
+
+
+class Lane:
+    """The events of one supplier, and its state."""
+
+    def __init__(self, spool: Spool, id: int, channel: str, name: str, state: State) -> None:
+        self.spool, self.channel, self.name, self.state = spool, channel, name, state
+        self._id = id
+        found = spool.run(f"SELECT max(seq), {_BYTES} FROM events WHERE supplier = ?", id)
+        last, self.nbytes = found.fetchone()
+        self.published: int = state.kept if last is None else last + 1
+
+    def append(self, events: Sequence[tuple[int, str]], mark: bytes | None = None) -> None:
+        """Add all events or none, each with its time. A `mark` is stored with them, on disk."""
+        spool = self.spool
+        with spool.transaction(durable=mark is not None):
+            for seq, event in enumerate(events, self.published):
+                spool.run("INSERT INTO events VALUES (?, ?, ?, ?)", self._id, seq, *event)
+            if mark is not None:
+                spool.note("mark", mark)
+        self.published += len(events)
+        self.nbytes += sum(size_of(text) for _, text in events)
+
+    def read(self, first: int, end: int, nbytes: int) -> list[Row]:
+        """Return the events of a range, up to the one that reaches `nbytes`."""
+        query = "SELECT seq, time, content FROM events WHERE supplier = ? AND seq >= ? AND seq < ?"
+        found = []
+        for row in self.spool.rows(f"{query} ORDER BY seq", self._id, first, end):
+            found.append(Row(*row))
+            if (nbytes := nbytes - len(row[2]) - OVERHEAD) <= 0:
+                break
+        return found
+
+    def store(
+        self, state: State, refused: Sequence[tuple[int, str]] = (), durable: bool = False
+    ) -> None:
+        """Replace the state, and delete the events before its `kept`. Those that are `refused`,
+        each with its reason, are set aside first."""
+        try:
+            self._store(state, refused, durable)
+        except DiskFull:  # which has freed the reserve
+            self._store(state, refused, durable)
+
+    def _store(self, state: State, refused: Sequence[tuple[int, str]], durable: bool) -> None:
+        spool, where, freed = self.spool, "WHERE supplier = ? AND seq < ?", 0
+        with spool.transaction(durable):
+            for seq, reason in refused[-MOST_REFUSED:]:
+                copy = "SELECT supplier, seq, content, ? FROM events WHERE supplier = ? AND seq = ?"
+                spool.run(f"INSERT OR REPLACE INTO refused {copy}", reason, self._id, seq)
+            if refused:
+                latest = "SELECT seq FROM refused WHERE supplier = ? ORDER BY seq DESC LIMIT ?"
+                old = f"DELETE FROM refused WHERE supplier = ? AND seq NOT IN ({latest})"
+                spool.run(old, self._id, self._id, MOST_REFUSED)
+            if state.kept > self.state.kept:
+                before = self._id, state.kept
+                (freed,) = spool.run(f"SELECT {_BYTES} FROM events {where}", *before).fetchone()
+                spool.run(f"DELETE FROM events {where}", *before)
+            text = json.dumps(state._asdict())
+            spool.run("UPDATE suppliers SET state = ? WHERE id = ?", text, self._id)
+        self.state, self.nbytes = state, self.nbytes - freed
+
+    def refusals(self) -> list[Refusal]:
+        query = "SELECT seq, content, reason FROM refused WHERE supplier = ? ORDER BY seq"
+        rows = self.spool.rows(query, self._id)
+        return [Refusal(seq, json.loads(text), reason) for seq, text, reason in rows]
+
+
+def size_of(text: str) -> int:
+    """The bytes that an event counts for."""
+    return (len(text) if text.isascii() else len(text.encode())) + OVERHEAD

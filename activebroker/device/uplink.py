@@ -1,0 +1,228 @@
+"""The device's half of the device protocol: decides when to upload what, and takes the receipts.
+
+It reads no clock, socket or random source. `docs/reference/device-protocol.md` specifies the
+messages, and `spool/receiver.py` is the port's half.
+
+Events keep their sequence numbers however often they are sent, and subscribers drop those that they
+have had. A restored disk image could give a number to two events, so the events of each run go into
+a new stream, which is on disk before its first event leaves.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from activebroker.core.backoff import Backoff
+from activebroker.core.errors import ActiveBrokerError
+from activebroker.device.selection import Row, Selection, as_json
+from activebroker.device.spool import Lane, State
+
+PROTOCOL = 1
+BATCH_BYTES = 256 << 10  # of spooled events that one upload covers
+WAIT, LONG_WAIT = 10.0, 50.0  # seconds for which the port may hold an upload; when it is held up
+FIRST_RETRY, LAST_RETRY = 0.5, 30.0
+EVERYTHING = Selection()
+
+
+class Upload(NamedTuple):
+    """A request, with what the uplink needs to read its receipt."""
+
+    head: dict[str, Any]
+    rows: list[Row]
+    saved: int  # bytes that the selection has left out
+
+    @property
+    def body(self) -> bytes:
+        events = ",".join(f"[{row.seq},{row.time},{row.text}]" for row in self.rows)
+        head = as_json(self.head)
+        return (f'{head[:-1]},"events":[{events}]}}' if events else head).encode()
+
+
+class Uplink:
+    """Call `upload` when `due` says so, and then `answered` or `failed`.
+
+    Events that nobody wants, and acknowledgements, wait for up to `interval` seconds. `jitter`
+    returns a number from 0 to 1.
+    """
+
+    def __init__(
+        self, lane: Lane, heartbeat: float, interval: float, jitter: Callable[[], float]
+    ) -> None:
+        self.lane = lane
+        self.is_open = False  # the program may publish more
+        self.is_urgent = False  # the program waits for an acknowledgement
+        self.is_present = False  # a port has the supplier open
+        self.error: ActiveBrokerError | None = None  # of the last upload
+        self.waits_for = ""  # what holds the events up at the port
+        self.selection = EVERYTHING
+        self._heartbeat, self._interval, self._jitter = heartbeat, interval, jitter
+        self._next: int | None = None  # the event that the port expects; None: ask it
+        self._sent = lane.published  # this run, or an earlier one, may have sent those before it
+        self._unwanted = 0  # the events from `_next` up to here are not wanted
+        self._unwanted_since = math.inf
+        self._stale = 0  # uploads in a row that were selected in vain
+        self._batch_bytes = BATCH_BYTES
+        self._too_large: dict[int, str] = {}  # events that the port cannot take, with the reason
+        self._answered_at = self._not_before = -math.inf
+        self._acknowledged_at: float | None = None
+        self._retry = Backoff(FIRST_RETRY, LAST_RETRY)
+        state = lane.state
+        if state.stream is not None and not state.boundaries:
+            ended = state._replace(boundaries=((lane.published, False),))
+            lane.store(_passed(ended), durable=True)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the fabric has acknowledged all events, and the end of each stream."""
+        state = self.lane.state
+        return state.acknowledged == self.lane.published and not state.boundaries
+
+    @property
+    def is_finished(self) -> bool:
+        return self.is_settled and not (self.is_open or self.is_present)
+
+    def end(self) -> None:
+        """End the stream after the events that are published."""
+        state, end = self.lane.state, (self.lane.published, True)
+        earlier = (each for each in state.boundaries if each[0] < end[0])
+        self.lane.store(state._replace(boundaries=(*earlier, end)), durable=True)
+
+    def due(self, now: float) -> float:
+        """Return the seconds until the next upload."""
+        if self.is_finished:
+            return math.inf
+        return max(0.0, max(self._due_at(now), self._not_before) - now)
+
+    def upload(self, now: float) -> Upload:
+        lane, state, limit = self.lane, self.lane.state, self._limit
+        kept = min(state.kept, limit)
+        first = kept if self._next is None else min(max(self._next, kept), limit)
+        may_send = self._next is not None and state.stream is not None and not self.waits_for
+        rows = lane.read(first, limit, self._batch_bytes) if may_send else []
+        selection = EVERYTHING if self._stale > 1 else self.selection
+        sent = selection.apply(rows).rows
+        # In place of an event that is too large, the port refuses a null, and so reports the gap.
+        sent = [row._replace(text="null") if row.seq in self._too_large else row for row in sent]
+        end = first + len(rows)
+        if rows:
+            lane.spool.sync()  # or a power cut would give their numbers to other events
+            self._sent = max(self._sent, end)
+        is_last = end == limit
+        saved = max(0, sum(len(row.text) for row in rows) - sum(len(row.text) for row in sent))
+        head = {"protocol": PROTOCOL, "spool": lane.spool.id, "stream": state.stream}
+        head |= {"acknowledged": state.acknowledged, "first": first, "end": end, "published": limit}
+        optional = {
+            "kept": kept > state.acknowledged and kept,
+            "selection": selection.version,
+            "wait": LONG_WAIT if self.waits_for else WAIT,
+            "heartbeat": self._heartbeat,
+            "flush": is_last and (self._hurries or not rows),
+            "ends": is_last and bool(state.boundaries) and state.boundaries[0][1],
+            "leaves": is_last and not (self.is_open or state.boundaries),
+            "memo": state.memo,
+            "dropped": state.dropped,
+            "saved": state.saved + saved,
+        }
+        head |= {name: value for name, value in optional.items() if value}
+        if self._sent < limit:
+            head["sent"] = self._sent
+        if not self.is_present and self._acknowledged_at is not None:
+            head["idle"] = round(now - self._acknowledged_at, 3)
+        return Upload(head, sent, saved)
+
+    def answered(self, upload: Upload, receipt: Mapping[str, Any], now: float) -> None:
+        """Take the port's answer. Raises as the spool does, and then has not taken it."""
+        lane, old, limit = self.lane, self.lane.state, upload.head["published"]
+        acknowledged = max(old.acknowledged, min(receipt["acknowledged"], limit))
+        reasons = ((each["seq"], each["message"]) for each in receipt.get("refused", ()))
+        refused = [
+            (seq, self._too_large.get(seq, why))
+            for seq, why in reasons
+            if old.acknowledged <= seq < acknowledged
+        ]
+        is_taken = upload.head["first"] < upload.head["end"] <= receipt["next"]
+        state = old._replace(
+            acknowledged=acknowledged,
+            kept=max(old.kept, acknowledged),
+            stream=receipt["stream"],
+            memo=receipt.get("memo", ""),
+            refused=old.refused + len(refused),
+            saved=old.saved + upload.saved * is_taken,
+        )
+        is_closed = receipt.get("closed", False)
+        state = _passed(state, has_ended=is_closed and upload.head.get("ends", False))
+        if state != old:
+            lane.store(state, refused, durable=state.stream != old.stream)
+        if acknowledged > old.acknowledged:
+            self._acknowledged_at = now
+        self._too_large = {seq: why for seq, why in self._too_large.items() if seq >= acknowledged}
+        if "selection" in receipt:
+            self._select_by(Selection(receipt["selection"]))
+        if receipt.get("reselect"):
+            self._stale += 1 if "selection" in receipt else 2
+        elif is_taken:
+            self._stale = 0
+        expected = None if is_closed or state.stream is None else min(receipt["next"], limit)
+        if expected != self._next:
+            self._next, self._unwanted, self._unwanted_since = expected, 0, math.inf
+        self.is_present, self.error = not is_closed, None
+        self.waits_for, self._answered_at = receipt.get("waits_for", ""), now
+        self._retry.reset()
+
+    def failed(self, error: ActiveBrokerError, now: float) -> None:
+        """Note that an upload has no receipt. The port may have taken it all the same."""
+        self.error, self._next, self.is_present, self.waits_for = error, None, False, ""
+        # The jitter keeps a fleet from returning in step.
+        self._not_before = now + self._retry.next() * (0.5 + self._jitter() / 2)
+
+    def too_large(self, upload: Upload, error: ActiveBrokerError, now: float) -> None:
+        """Note that the port has refused an upload for its size."""
+        if len(upload.rows) > 1:
+            self._batch_bytes = min(self._batch_bytes, len(upload.body)) // 2
+        elif upload.rows and upload.rows[0].seq not in self._too_large:
+            self._too_large[upload.rows[0].seq] = str(error)
+        else:
+            self.failed(error, now)
+
+    @property
+    def _limit(self) -> int:
+        """The end of the events of the present stream."""
+        return next((seq for seq, _ in self.lane.state.boundaries), self.lane.published)
+
+    @property
+    def _hurries(self) -> bool:
+        return self.is_urgent or not self.is_open or bool(self.lane.state.boundaries)
+
+    def _due_at(self, now: float) -> float:
+        state, limit = self.lane.state, self._limit
+        if self._next is None or self.waits_for or state.kept > self._next:
+            return now
+        if self._hurries and not (self.is_settled and self.is_open):
+            return now
+        if self._next < limit:
+            return now if self._has_wanted(now) else self._unwanted_since + self._interval
+        return self._answered_at + (self._heartbeat if self.is_settled else self._interval)
+
+    def _has_wanted(self, now: float) -> bool:
+        """Whether an event is wanted, or a whole batch waits. Each event is looked at once."""
+        assert self._next is not None
+        first = max(self._next, self._unwanted)
+        rows = self.lane.read(first, self._limit, self._batch_bytes)
+        if first + len(rows) < self._limit or self.selection.apply(rows).has_wanted:
+            return True
+        self._unwanted, self._unwanted_since = self._limit, min(now, self._unwanted_since)
+        return False
+
+    def _select_by(self, selection: Selection) -> None:
+        if selection.version != self.selection.version:
+            self.selection, self._unwanted = selection, 0
+
+
+def _passed(state: State, has_ended: bool = False) -> State:
+    """The state without its first boundary, if the stream before that is complete."""
+    for seq, ends in state.boundaries[:1]:
+        if state.acknowledged >= seq and (has_ended or not ends):
+            return state._replace(stream=None, boundaries=state.boundaries[1:])
+    return state

@@ -1,0 +1,138 @@
+"""The small devices of a session. Each has a `Receiver`, which runs in the port's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
+
+from activebroker.aio.blocking_calls import Calls
+from activebroker.core.errors import Cause, DeadlineExceeded, ProtocolError, Unreachable
+from activebroker.fabric import Fabric
+from activebroker.http.errors import Refusal
+from activebroker.http.typed import typed_channel
+from activebroker.io.driver.host import Steps
+from activebroker.protocol.versions import SMALL_DEVICES
+from activebroker.runtime.spool.thread import NodeHost
+from activebroker.spool.receiver import Receiver
+from activebroker.spool.uploads import Receipt, Upload
+
+T = TypeVar("T")
+MAX_DEVICES = 10_000
+MOST_OPENING = 8  # at a time, so that a returning fleet leaves turns for other requests
+GRACE = 5.0  # seconds beyond an upload's `wait`, for the directory
+
+
+@dataclass(slots=True)
+class _Slot:
+    """A device's name on a channel. Its uploads take turns."""
+
+    receiver: Receiver | None = None
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    awake: asyncio.Event = field(default_factory=asyncio.Event)
+    uploads: int = 0
+
+    @property
+    def is_open(self) -> bool:
+        return self.receiver is not None and self.receiver.is_open
+
+
+class Devices:
+    def __init__(self) -> None:
+        self._slots: dict[tuple[str, str], _Slot] = {}
+        self._opening, self._calls = asyncio.Semaphore(MOST_OPENING), Calls()
+        self._tasks: set[asyncio.Task[Receipt]] = set()
+
+    def __len__(self) -> int:
+        return len(self._slots)
+
+    async def answer(self, fabric: Fabric, channel: str, name: str, upload: Upload) -> Receipt:
+        """Return the receipt in time, or raise. An opening that takes longer continues."""
+        if (slot := self._slots.get((channel, name))) is None:
+            if len(self._slots) >= MAX_DEVICES:
+                text = f"The port serves {MAX_DEVICES:,} devices of a token. Use another broker."
+                raise Refusal(429, "TooManyRequests", text)
+            slot = self._slots[channel, name] = _Slot()
+        slot.uploads += 1
+        began = asyncio.Event()
+        task = asyncio.create_task(self._answer(fabric, (channel, name), slot, upload, began))
+        self._tasks.add(task)
+        task.add_done_callback(partial(self._done, (channel, name), slot))
+        try:
+            await asyncio.wait([task], timeout=upload.wait + GRACE)
+        finally:
+            if not began.is_set():
+                task.cancel()
+        if not task.done():
+            raise DeadlineExceeded(f"The fabric has yet to open supplier {name!r}. Try again.")
+        return task.result()
+
+    def close_silent(self, now: float) -> None:
+        """Let the devices be absent that have missed their heartbeats."""
+        for key, slot in list(self._slots.items()):
+            if not slot.uploads and slot.receiver is not None and slot.receiver.absent_at < now:
+                slot.receiver.leave()
+                del self._slots[key]
+
+    async def _answer(
+        self,
+        fabric: Fabric,
+        names: tuple[str, str],
+        slot: _Slot,
+        upload: Upload,
+        began: asyncio.Event,
+    ) -> Receipt:
+        async with slot.turn:
+            if not slot.is_open:
+                async with self._opening:
+                    began.set()
+                    slot.receiver = await self._receiver(fabric, names, slot)
+                    # The upload's own wait may be for a subscriber, and must not hold others up.
+                    await _run(slot, slot.receiver.open(upload))
+            began.set()
+            assert slot.receiver is not None
+            return await _run(slot, slot.receiver.answer(upload))
+
+    async def _receiver(self, fabric: Fabric, names: tuple[str, str], slot: _Slot) -> Receiver:
+        channel = await self._calls.run(partial(typed_channel, fabric, names[0]))
+        membership, loop = fabric._membership, asyncio.get_running_loop()
+        if membership.protocol < SMALL_DEVICES:
+            raise ProtocolError(
+                f"Small devices need protocol {SMALL_DEVICES}, and the fabric uses "
+                f"{membership.protocol}. Upgrade all brokers, and run `activebroker finalize`.",
+                cause=Cause.NOT_FINALIZED,
+                protocol=SMALL_DEVICES,
+            )
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # the port has closed
+                loop.call_soon_threadsafe(slot.awake.set)
+
+        host = NodeHost(membership.runtime, b"", wake)
+        if host.is_lost:
+            raise Unreachable("This port has lost its fabric. Try again.")
+        return Receiver(*names, channel.type, host)
+
+    def _done(self, key: tuple[str, str], slot: _Slot, task: asyncio.Task[Receipt]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # its request may have stopped waiting for it
+        slot.uploads -= 1
+        if not (slot.uploads or slot.is_open) and self._slots.get(key) is slot:
+            del self._slots[key]
+
+
+async def _run(slot: _Slot, steps: Steps[T]) -> T:
+    while True:
+        slot.awake.clear()
+        try:
+            seconds = next(steps)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == math.inf else seconds):
+                await slot.awake.wait()

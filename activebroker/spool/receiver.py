@@ -1,0 +1,335 @@
+"""The port's half of the device protocol: publishes a small device's uploads through a node.
+
+The supplier is one with a spool, as that of a `Forwarder` is. The receiver keeps nothing that the
+device cannot repeat: after any failure it opens the supplier again at the device's last
+acknowledgement, and subscribers drop what they have had.
+
+An upload was selected for what subscribers wanted earlier. The node takes it only if that covers
+what they want now (`io/driver/partition.py`); otherwise the device selects again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any
+
+import numpy as np
+from msgspec import UNSET, structs
+
+from activebroker.core.errors import ActiveBrokerError, NameTaken, Unreachable, shortened
+from activebroker.core.escaping import encodable
+from activebroker.core.timeouts import REQUEST_TIMEOUT
+from activebroker.events import Batch, EventType
+from activebroker.io.driver.host import Steps
+from activebroker.io.driver.numbered import Numbered
+from activebroker.io.driver.partition import Partition
+from activebroker.io.source import Records
+from activebroker.node.dataplane.flow.outlet import Outlet
+from activebroker.protocol.devices import SMALL, ReportSpool
+from activebroker.protocol.messages import CallBody
+from activebroker.protocol.requests import CloseSupplier, OpenSupplier
+from activebroker.protocol.sources import Cursor
+from activebroker.records import JsonMessages
+from activebroker.spool.forwarder import ALL, GATHERING, IDLE, SYNC_EVERY, Host
+from activebroker.spool.selections import wanted_by
+from activebroker.spool.uploads import Receipt, Refused, Upload
+from predicate_extract import TRUE
+
+REPORT_EVERY = 30.0  # seconds between reports of a device's numbers, each of which is stored
+MOST_REASONS = 100  # in a receipt; further refusals have only their numbers
+
+
+class _Feed(Partition):
+    """A partition that also knows the channel's logs."""
+
+    stream = 0
+    logs: dict[str, bool] = {}
+
+    @property
+    def is_held(self) -> bool:
+        return self._held_until is not None and self._now() < self._held_until
+
+    def see(self, outlet: Outlet, connected: bool = False) -> None:
+        self.stream = outlet.stream
+        super().see(outlet, connected)
+        if self._held_until is not None:  # the directory tells only sources when that may end
+            self._held_until = min(self._held_until, self._now() + GATHERING)
+        if outlet.logs != self.logs:
+            self.logs = outlet.logs
+            self._changed()
+
+
+class Receiver:
+    """Serves one supplier of a device. Run one of its `Steps` at a time, and continue them when the
+    host is woken."""
+
+    def __init__(self, channel: str, name: str, type: EventType, host: Host) -> None:
+        self.feed: _Feed | None = None  # while the supplier is open
+        self.absent_at = math.inf  # unless another upload comes before
+        self._names, self._type, self._host = (channel, name), type, host
+        self._last: Upload  # of an open supplier
+        self._asked: int | None = None  # the stream that the device had when the supplier opened
+        self._stream = 0
+        self._is_confirmed = False  # the device has that stream on its disk
+        self._taken = self._acknowledged = 0
+        self._offered: tuple[Future[bool], int] | None = None  # with the end of its range
+        self._synced: tuple[Future[Any], int] | None = None
+        self._sync_due = self._report_due = 0.0
+        self._reported = 0, 0, 0
+        self._refused: dict[int, str] = {}
+        self._reselect = False
+
+    @property
+    def is_open(self) -> bool:
+        return self.feed is not None and self.feed.error is None and not self._host.is_lost
+
+    def open(self, upload: Upload) -> Steps[None]:
+        """Have the supplier open for an upload's stream. Raises as `answer` does."""
+        if self.is_open and upload.spool != self._last.spool:
+            raise NameTaken(
+                f"Another device, with another spool, is supplier {self._names[1]!r} of channel "
+                f"{self._names[0]!r}. Close that one, or choose another name."
+            )
+        end = self._host.now() + upload.wait
+        self.absent_at = end + 2 * upload.heartbeat
+        with self._closing_on_error():
+            if not self._continues(upload):
+                yield from self._reopen(upload, end)
+
+    def answer(self, upload: Upload) -> Steps[Receipt]:
+        """Take an upload. Raises the fabric's errors, after which the supplier is closed."""
+        end = self._host.now() + upload.wait
+        yield from self.open(upload)
+        self._last, self._reselect = upload, False
+        self._refused = {n: why for n, why in self._refused.items() if n >= upload.acknowledged}
+        if upload.stream != self._stream:
+            return self._receipt(upload, upload.memo)
+        with self._closing_on_error():
+            return (yield from self._serve(upload, end))
+
+    def leave(self) -> None:
+        """Close the supplier of a device that has fallen silent."""
+        if self.is_open:
+            self._report(self._last.published - self._acknowledged, at_once=True)
+        self._abandon()
+
+    # --- the supplier ---------------------------------------------------------------------------
+
+    def _continues(self, upload: Upload) -> bool:
+        if not self.is_open:
+            return False
+        self._collect()
+        has_missed_receipt = upload.stream == self._asked and not self._is_confirmed
+        return (
+            upload.stream == self._stream or has_missed_receipt
+        ) and upload.oldest <= self._taken
+
+    def _reopen(self, upload: Upload, end: float) -> Steps[None]:
+        """Open the supplier at the device's oldest event. A recovered filter may lack events that
+        the spool has dropped, and only an opening lets the directory find that out."""
+        host, lost = self._host, upload.acknowledged
+        if self.is_open:
+            if upload.stream == self._stream:  # keep the gap to what has not arrived
+                yield from self._await_acknowledgement(end)
+                lost = max(lost, self._acknowledged)
+            yield from self._ask(CloseSupplier(*self._names, True, host.name))
+        self.feed = self._offered = self._synced = None
+        seq, numbers = upload.oldest, (upload.published - upload.oldest, upload.dropped)
+        feed = _Feed(*self._names, Cursor(), host.now, host.wake)
+        feed.outlet = yield from self._ask(
+            OpenSupplier(
+                *self._names,
+                host.name,
+                upload.stream,
+                seq=seq,
+                spool=SMALL + upload.spool,
+                backlog=numbers[0],
+                dropped=numbers[1],
+                unsent=upload.sent,
+                idle=upload.idle,
+            )
+        )
+        self.feed, self._last = feed, upload
+        host.supply(feed)
+        yield from self._until(lambda: feed.seen)
+        self._asked, self._stream, self._is_confirmed = upload.stream, feed.stream, False
+        feed.cursor = Cursor(stream=self._stream, seq=seq)
+        self._taken = self._acknowledged = seq
+        self._reported, self._report_due = (*numbers, 0), 0.0
+        if lost < seq:
+            yield from self._ask(ReportSpool(*self._names, *numbers, missing=(lost, seq - 1)))
+
+    @contextmanager
+    def _closing_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except NameTaken:  # perhaps by another supplier of this node, which has to stay
+            raise
+        except ActiveBrokerError:
+            self._abandon()
+            raise
+
+    def _abandon(self) -> None:
+        self.feed, self.absent_at = None, math.inf
+        self._host.ask(CloseSupplier(*self._names, True, self._host.name), REQUEST_TIMEOUT)
+
+    def _serve(self, upload: Upload, end: float) -> Steps[Receipt]:
+        feed, host = self._feed, self._host
+        if not self._is_confirmed and self._taken < upload.published:
+            # So the directory can tell an older image of the disk from a device that has died.
+            numbers = upload.published - self._taken, upload.dropped
+            self._reported = *numbers, self._reported[2]
+            yield from self._ask(ReportSpool(*self._names, *numbers, assigned=upload.published))
+        self._is_confirmed = True
+        feed.filled()  # the predicates of many subscribers may have settled
+        yield from self._until(lambda: self._offered is None, end)
+        if self._taken < upload.published:
+            yield from self._until(lambda: not self._awaited(upload), end)
+            if not self._hindrance(upload) and upload.first <= self._taken < upload.end:
+                yield from self._offer(upload)
+                yield from self._until(lambda: self._offered is None, end)
+        if upload.flush and not self._reselect and self._taken >= upload.end:
+            yield from self._await_acknowledgement(end)
+        elif host.now() >= self._sync_due:
+            self._sync()
+        is_closed = (upload.ends or upload.leaves) and self._acknowledged >= upload.published
+        self._report(max(0, upload.published - self._taken), at_once=is_closed)
+        memo = upload.memo if self._awaited(upload) else f"{host.fabric} {bool(feed.logs):d}"
+        receipt = self._receipt(upload, memo)
+        if is_closed:
+            feed.keep = not upload.ends
+            yield from self._ask(CloseSupplier(*self._names, feed.keep, host.name))
+            self.feed, self.absent_at = None, math.inf
+            if upload.ends:
+                yield from self._result(host.sync(feed.outlet))
+        return structs.replace(receipt, closed=is_closed)
+
+    @property
+    def _feed(self) -> _Feed:
+        assert self.feed is not None
+        return self.feed
+
+    def _awaited(self, upload: Upload) -> str:
+        """Whom the events wait for. A fabric that has begun anew may have yet to get its log."""
+        feed, (fabric, _, was_logged) = self._feed, upload.memo.rpartition(" ")
+        if was_logged == "1" and fabric != self._host.fabric and not any(feed.logs.values()):
+            return f"Channel {feed.channel!r} has yet to get a log, as it had before."
+        return "" if feed.demand else f"Channel {feed.channel!r} has no subscriber."
+
+    def _hindrance(self, upload: Upload) -> str:
+        if self._offered is not None:
+            return f"A subscriber of channel {self._names[0]!r} is behind."
+        return self._awaited(upload) if self._taken < upload.published else ""
+
+    def _receipt(self, upload: Upload, memo: str) -> Receipt:
+        demand = self._feed.demand
+        selection = wanted_by(demand, self._type).selection if demand else None
+        refused = sorted(self._refused.items())
+        return Receipt(
+            self._stream,
+            self._taken,
+            self._acknowledged,
+            memo,
+            selection if selection and selection.version != upload.selection else UNSET,
+            self._reselect,
+            [Refused(seq, why) for seq, why in refused],
+            self._hindrance(upload) if self._is_confirmed else "",
+        )
+
+    def _report(self, backlog: int, at_once: bool) -> None:
+        numbers, now = (backlog, self._last.dropped, self._last.saved), self._host.now()
+        is_due = at_once or now >= self._report_due or (self._reported[0] and not backlog)
+        if is_due and numbers != self._reported:
+            self._reported, self._report_due = numbers, now + REPORT_EVERY
+            report = ReportSpool(*self._names, *numbers[:2], saved=numbers[2])
+            self._host.ask(report, REQUEST_TIMEOUT)
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def _offer(self, upload: Upload) -> Steps[None]:
+        feed = self._feed
+        demand, type, is_thinned = ALL, self._type, False
+        if upload.selection:
+            selection, type = wanted_by(demand := feed.demand, self._type)
+            is_thinned = bool(selection.clocks)
+            if selection.version != upload.selection:
+                self._reselect = True
+                return
+        batch, refused = _parsed(upload, self._taken, feed.supplier, type)
+        if refused and is_thinned:  # a bad record advances no time, so it may have hidden a leader
+            self._reselect = True
+            return
+        if refused:
+            span = refused[0][0], refused[-1][0]
+            yield from self._ask(ReportSpool(*self._names, *self._reported[:2], refused=span))
+        for seq, why in refused:
+            self._refused[seq] = why if len(self._refused) < MOST_REASONS else "It does not fit."
+        self._offered = self._watched(feed.offer(batch, upload.end, demand)), upload.end
+
+    def _collect(self) -> None:
+        """Note what the node has taken, and what its subscribers have acknowledged."""
+        if self._offered is not None and self._offered[0].done():
+            (taken, end), self._offered = self._offered, None
+            if taken.result():
+                self._taken = end
+                self._feed.cursor = Cursor(stream=self._stream, seq=end)
+            else:
+                self._reselect = True
+        if self._synced is not None and self._synced[0].done():
+            (synced, upto), self._synced = self._synced, None
+            synced.result()
+            self._acknowledged = upto
+
+    def _sync(self) -> None:
+        if self._synced is None and self._acknowledged < self._taken:
+            self._synced = self._watched(self._host.sync(self._feed.outlet)), self._taken
+            self._sync_due = self._host.now() + SYNC_EVERY
+
+    def _await_acknowledgement(self, end: float) -> Steps[None]:
+        while self._acknowledged < self._taken and self._host.now() < end - 1e-6:
+            self._sync()
+            yield from self._until(lambda: self._synced is None, end)
+
+    # --- waiting --------------------------------------------------------------------------------
+
+    def _ask(self, body: CallBody) -> Steps[Any]:
+        return self._result(self._host.ask(body, REQUEST_TIMEOUT))
+
+    def _result(self, future: Future[Any]) -> Steps[Any]:
+        self._watched(future)
+        while not future.done():
+            yield IDLE
+        return future.result()
+
+    def _watched(self, future: Future[Any]) -> Future[Any]:
+        future.add_done_callback(lambda _: self._host.wake())
+        return future
+
+    def _until(self, is_done: Callable[[], object], end: float = IDLE) -> Steps[None]:
+        while True:
+            if self._host.is_lost:
+                raise Unreachable("This port has lost its fabric. Try again.")
+            if (error := self._feed.error) is not None:
+                raise error
+            self._collect()
+            if is_done() or (left := end - self._host.now()) < 1e-6:
+                return
+            yield min(left, GATHERING / 4) if self._feed.is_held else left
+
+
+def _parsed(
+    upload: Upload, first: int, supplier: str, type: EventType
+) -> tuple[Batch | None, list[tuple[int, str]]]:
+    """The events of an upload from a number on, and those that do not fit the type."""
+    if not (events := [each for each in upload.events if each[0] >= first]):
+        return None, []
+    seqs, times, contents = zip(*events, strict=True)
+    block = JsonMessages([bytes(each) for each in contents])
+    decoded = block.decode(type, TRUE)
+    records = Records("", block, times=times)
+    numbered = Numbered(records, supplier, seqs[0], np.array(seqs, np.int64), upload.end, b"")
+    refused = [(seqs[bad.row], encodable(shortened(bad.reason, 400))) for bad in decoded.bad]
+    return numbered.batch(decoded, type, 0), refused

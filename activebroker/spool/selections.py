@@ -1,0 +1,113 @@
+"""Turns what a channel's subscribers want into a selection that a device can apply to JSON.
+
+A typed channel converts values before its filters see them. So a device tests only the fields
+whose JSON values arrive as they are, and only if a value has such a type.
+"""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+import json
+from functools import lru_cache
+from typing import NamedTuple
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from activebroker.events import JSON, EventType
+from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.io.driver.numbered import ParsedSet, paced_of, predicate_of
+from activebroker.io.driver.partition import Demand
+from activebroker.matching import interest
+from activebroker.matching.thinning import scale_for
+from activebroker.records.natives import item_of
+from activebroker.records.pushdown import judge_of
+from activebroker.records.target import Target, parsed_type, target_of
+from activebroker.spool.uploads import Clock, Condition, Selection
+from predicate_extract import TRUE, Field, Predicate
+from predicate_extract.algebra import projection
+from predicate_extract.algebra.substitution import substituted
+
+MOST_BYTES = 64 << 10  # of a predicate; a larger one would cost a device more than it saves
+_TYPES = {Int: "integer", Float: "number", Str: "string", Bool: "boolean"}
+
+
+class Wanted(NamedTuple):
+    selection: Selection
+    type: EventType  # of the events that it leaves
+
+
+@lru_cache(maxsize=64)
+def wanted_by(demand: Demand, whole: EventType) -> Wanted:
+    """Return the selection for a demand. Equal selections have one version at all ports."""
+    type = parsed_type(whole, projection.union(*(each.needs for each in demand)))
+    if (wanted := predicate_of(demand, whole)) == TRUE:
+        wanted = ParsedSet().of(demand, whole)
+    target, clocks = _plain_target(whole), []
+    where = _condition(wanted, target)
+    if (paced := paced_of(demand, whole)) is not None:
+        found = [_clock(each, target) for each in paced.clocks]
+        if all(found) and (narrow := _condition(paced.wanted.whole, target)):
+            where, clocks = narrow, list(filter(None, found))
+    selection = Selection("", where or UNSET, clocks=clocks)
+    if type.projection is not None:
+        names = [path[0] for path in type.projection]
+        keys = names if whole is JSON else target_of(type).keys.values()
+        selection = replace(selection, fields=sorted(keys))
+    if selection != Selection(""):
+        digest = hashlib.sha256(type.fingerprint.encode() + msgspec.json.encode(selection))
+        selection = replace(selection, version=digest.hexdigest()[:16])
+    return Wanted(selection, type)
+
+
+@lru_cache(maxsize=64)
+def _plain_target(whole: EventType) -> Target:
+    """The target in which only the fields with plain JSON values are raw."""
+    target = copy.copy(target_of(whole))
+    kinds = target.kinds
+    target.raw = {n: key for n, key in target.raw.items() if type(item_of(kinds[n])) in _TYPES}
+    return target
+
+
+def _condition(predicate: Predicate, target: Target, exact: bool = False) -> Condition | None:
+    """None if the device can rule out no event, or cannot decide an `exact` condition."""
+    if (judge := judge_of(target, predicate)) is None or (exact and not judge.is_exact):
+        return None
+    own, types = judge.predicate, {}
+    if not target.type.untyped:
+        if Field(()) in own.fields():  # the device's dict lacks defaults, and has other keys
+            return None
+        for name, key in judge.keys.items():
+            kind = target.kinds[name]
+            types[key] = [_TYPES[type(item_of(kind))], *["null"] * kind.nullable]
+        own = substituted(own, lambda field: _by_key(field, target))
+    text = interest.sufficient(own)
+    if own == TRUE or len(text) > MOST_BYTES or text == interest.EVERYTHING.json:
+        return None
+    return Condition(json.loads(text), types)
+
+
+def _by_key(field: Field, target: Target) -> Field:
+    keyed = field.keyed or (False,) * len(field.path)
+    return Field((target.raw[str(field.path[0])], *field.path[1:]), (True, *keyed[1:]))
+
+
+def _clock(clock: interest.Clock, target: Target) -> Clock | None:
+    """None if a device cannot tell which events advance it."""
+    within = [_condition(each.whole, target, exact=True) for each in clock.within]
+    key, scale = clock.tracking.field, scale_for(target.type, clock.tracking)
+    if scale is None or not all(within):
+        return None
+    forms = ["integer"] if scale.kind == "int" else ["integer", "number"]
+    if scale.kind == "timestamp":
+        forms = ["local" if scale.zone is None else "offset"]
+    elif target.type.untyped and scale.unit == "s":
+        forms += ["offset", "local"]
+    if key is not None:
+        raw = target_of(target.type).raw
+        if "." in key or not (target.type.untyped or key in raw):
+            return None
+        key = raw.get(key, key)
+    return Clock(key, forms, scale.last, list(filter(None, within)))

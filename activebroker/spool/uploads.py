@@ -1,0 +1,142 @@
+"""The messages of the device protocol, as the port reads and writes them.
+
+Their descriptions go into the OpenAPI document. `device/uplink.py` writes the same messages with
+the standard library.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
+
+from activebroker.core import decoding
+from activebroker.core.errors import Cause, InvalidOption, ProtocolError
+from activebroker.device.uplink import LONG_WAIT, PROTOCOL, WAIT
+
+Count = Annotated[int, Meta(ge=0, lt=2**53)]
+Stream = Annotated[int, Meta(ge=0, lt=2**62)]
+Event = tuple[Count, Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)], Raw]
+
+
+def _about(text: str, **limits: Any) -> Meta:
+    return Meta(description=text, **limits)
+
+
+class Upload(Struct, frozen=True, kw_only=True):
+    """A range of a device's events, which may be empty, and the state of its spool."""
+
+    protocol: Annotated[int, _about("The version of the device protocol: 1.")]
+    spool: Annotated[str, _about("A random id of the spool.", pattern=r"^[0-9A-Za-z-]{8,48}$")]
+    stream: Annotated[Stream | None, _about("That of the last receipt; null asks for a new one.")]
+    acknowledged: Annotated[Count, _about("That of the last receipt.")]
+    kept: Annotated[Count, _about("The oldest event in the spool, if it has dropped some.")] = 0
+    first: Annotated[Count, _about("The first sequence number of the range.")]
+    end: Annotated[Count, _about("The number after the range.")]
+    published: Annotated[Count, _about("The number after the stream's last event in the spool.")]
+    sent: Annotated[Count | None, _about("Events from here on have never been sent.")] = None
+    events: Annotated[
+        list[Event], _about("Each is [seq, nanoseconds since 1970, content], in ascending order.")
+    ] = []
+    selection: Annotated[
+        str, _about("The version that has selected them; empty if none is left out.", max_length=64)
+    ] = ""
+    wait: Annotated[float, _about("Seconds that the port may wait.", ge=0, le=LONG_WAIT)] = WAIT
+    heartbeat: Annotated[float, _about("Seconds between idle uploads.", ge=1, le=3600)] = 120
+    flush: Annotated[bool, _about("Wait for the acknowledgement of the events.")] = False
+    ends: Annotated[bool, _about("End the stream once `published` is acknowledged.")] = False
+    leaves: Annotated[bool, _about("Be absent once `published` is acknowledged.")] = False
+    memo: Annotated[str, _about("That of the last receipt.", max_length=200)] = ""
+    idle: Annotated[
+        Annotated[float, Meta(ge=0, le=1e10)] | None,
+        _about("Seconds since events were last acknowledged, after a failed upload."),
+    ] = None
+    dropped: Annotated[Count, _about("For the status: events that were dropped.")] = 0
+    saved: Annotated[Count, _about("For the status: bytes that selections have left out.")] = 0
+
+    @property
+    def oldest(self) -> int:
+        return max(self.acknowledged, self.kept)
+
+
+class Condition(Struct, frozen=True, omit_defaults=True):
+    """A predicate on JSON objects."""
+
+    predicate: Annotated[dict[str, Any], _about("Its wire form.")]
+    types: Annotated[
+        dict[str, list[str]],
+        _about("By key, the JSON types of the values that it can judge. Other events are sent."),
+    ] = {}
+
+
+class Clock(Struct, frozen=True):
+    """The event time of a filter."""
+
+    key: Annotated[str | None, _about("That of the time; null for the time of publication.")]
+    forms: Annotated[
+        list[str], _about("Of its times: integer, number; ISO 8601 with an offset, or local.")
+    ]
+    last: Annotated[int, _about("Numbers of this magnitude are no times.")]
+    within: Annotated[list[Condition], _about("Only events that satisfy all advance it.")]
+
+
+class Selection(Struct, frozen=True, omit_defaults=True):
+    """What the subscribers need. A device may send more."""
+
+    version: str
+    where: (
+        Annotated[Condition, _about("Events for which it is false are not wanted.")] | UnsetType
+    ) = UNSET
+    fields: Annotated[list[str], _about("Keys, up to their first dot.")] | UnsetType = UNSET
+    clocks: Annotated[list[Clock], _about("Their newest events are needed too.")] = []
+
+
+class Refused(Struct, frozen=True):
+    """An event that does not fit the channel's type."""
+
+    seq: int
+    message: str
+
+
+class Receipt(Struct, frozen=True, omit_defaults=True):
+    """What the port has of a device's stream."""
+
+    stream: Annotated[int, _about("Store it on disk before you send events under it.")]
+    next: Annotated[int, _about("The event with which the next range begins.")]
+    acknowledged: Annotated[int, _about("The events before it may be deleted.")]
+    memo: Annotated[str, _about("Store it, and send it with each upload.")] = ""
+    selection: Annotated[Selection, _about("If it is not the upload's.")] | UnsetType = UNSET
+    reselect: Annotated[bool, _about("The range has to be selected again, or sent whole.")] = False
+    refused: Annotated[list[Refused], _about("Since the upload's `acknowledged`.")] = []
+    waits_for: Annotated[
+        str, _about("Why it takes no events; send empty ranges until it does.")
+    ] = ""
+    closed: Annotated[bool, _about("`ends` or `leaves` has taken effect.")] = False
+
+
+class _Head(Struct):
+    protocol: int = PROTOCOL
+
+
+def upload_in(body: bytes) -> Upload:
+    """Read a request's body. Raises InvalidOption, and ProtocolError for another version."""
+    try:
+        if (version := decoding.decode_json(body, type=_Head).protocol) != PROTOCOL:
+            raise ProtocolError(
+                f"The device speaks protocol {version}, and this port speaks {PROTOCOL}. Use the "
+                "client that `activebroker device-wheel` writes at this broker.",
+                cause=Cause.OTHER_PROTOCOL,
+                protocol=PROTOCOL,
+            )
+        upload: Upload = decoding.decode_json(body, type=Upload)
+    except (msgspec.MsgspecError, *decoding.UNDECODABLE) as error:
+        raise InvalidOption(f"The body is no upload: {error}.") from None
+    numbers = [upload.first - 1, *(each[0] for each in upload.events), upload.end]
+    is_ordered = upload.oldest <= upload.first and upload.end <= upload.published
+    if not is_ordered or any(map(int.__ge__, numbers, numbers[1:])):
+        raise InvalidOption(
+            "An upload needs acknowledged, kept <= first <= end <= published, and events with "
+            "ascending numbers from `first` up to `end`."
+        )
+    return upload

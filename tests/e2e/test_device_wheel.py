@@ -1,0 +1,135 @@
+"""The wheel for small devices, alone in another Python, through kills of a device and a broker."""
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+import activebroker as ab
+
+UV = os.environ.get("UV") or shutil.which("uv")
+COMMAND = str(Path(sys.executable).with_name("activebroker"))
+PROGRAM = """
+import importlib.metadata, importlib.util, sys
+from activebroker.device import Device
+
+assert not any(map(importlib.util.find_spec, ("msgspec", "numpy", "re2")))
+for file in importlib.metadata.files("activebroker-device"):
+    if file.suffix == ".py":
+        importlib.import_module(".".join(file.with_suffix("").parts).removesuffix(".__init__"))
+with Device(sys.argv[2:], sys.argv[1], name="nyse", spool="spool.db", interval=0.1) as device:
+    quotes = device.supplier("quotes")
+    for line in sys.stdin:
+        for n in range(quotes.published, int(line)):
+            quotes.publish({"name": ("IBM", "DEC", "SUN")[n % 3], "price": n * 37 % 110, "n": n})
+        print(flush=True)
+    quotes.flush(120, acknowledged=True)
+    assert quotes._lane.state.saved > 0
+"""
+
+
+class MySubscription(ab.FIFOFilter):
+    def enqueue(self, event):
+        s = event.content
+        if s["name"] == "IBM" or s["price"] > 100:
+            super().enqueue(event)
+
+
+class Highs(ab.FIFOFilter):
+    count = 0
+
+    def enqueue(self, event):
+        if event.content["price"] > 105:
+            self.count += 1
+            self.forward({"count": self.count, "n": event.content["n"]})
+
+
+def another_python():
+    """That of `DEVICE_PYTHON`, or 3.13 if it is installed."""
+    wanted = os.environ.get("DEVICE_PYTHON", "3.13")
+    found = subprocess.run(
+        [UV, "python", "find", "--system", wanted], capture_output=True, text=True
+    )
+    return found.stdout.strip() or sys.executable
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"127.0.0.1:{free.getsockname()[1]}"
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.skipif(UV is None, reason="no uv on PATH")
+def test_results_equal_plain_python(tmp_path):
+    key, stack = ab.generate_key(), ExitStack()
+    environment = os.environ | {"ACTIVEBROKER_KEY": key, "UV_PYTHON_DOWNLOADS": "never"}
+
+    def run(*command):
+        options = {"cwd": tmp_path, "env": environment, "check": True, "stdout": subprocess.PIPE}
+        return subprocess.run(command, text=True, **options).stdout.strip()
+
+    def start(*command):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        process = stack.enter_context(
+            subprocess.Popen(command, cwd=tmp_path, env=environment, **pipes)
+        )
+        stack.callback(process.kill)
+        return process
+
+    def publish(upto):
+        print(upto, file=device.stdin, flush=True)
+        assert device.stdout.readline()
+
+    address, ports = f"tcp://{free_port()}", [free_port(), free_port()]
+    with stack:
+        start(COMMAND, "broker", "--name", "hub", "--listen", address, "--http", ports[1])
+        joining = "--listen", "tcp://127.0.0.1:*", "--join", address, "--http", ports[0]
+        edge = start(COMMAND, "broker", "--name", "edge", *joining)
+        run(UV, "venv", "-q", "--python", another_python(), "device")
+        run(
+            UV,
+            "pip",
+            "install",
+            "-q",
+            "--no-index",
+            "-p",
+            "device",
+            run(COMMAND, "device-wheel", "."),
+        )
+        next(line for line in edge.stdout if "listens at" in line)
+        fabric = stack.enter_context(ab.connect(address, key))
+        quotes = fabric.channel("quotes", ab.Json)
+        papers, highs = quotes.derive(MySubscription), quotes.derive(Highs, at="edge")
+        got, counts = papers.subscribe(timeout=120), highs.subscribe(timeout=120)
+        token = fabric.invite("devices", role="publish", channels="quotes")
+        program = "device/bin/python", "-I", "-c", PROGRAM, token, *(f"http://{e}" for e in ports)
+        device = start(*program)
+        publish(500)
+        received = list(islice(got, 100))
+        publish(1000)
+        device.kill()
+        device.wait()
+        device = start(*program)
+        publish(1500)
+        received += islice(got, 400)
+        edge.kill()
+        publish(2000)
+        matching = quotes.subscribe(where="regex_any(name, 'S.N') AND n >= 2000", timeout=120)
+        publish(2500)
+        device.stdin.close()
+        assert device.wait(150) == 0
+        assert not quotes.gaps()
+        quotes.close()
+        prices = {n: n * 37 % 110 for n in range(2500)}
+        assert [e.seq for e in (*received, *got)] == [
+            n for n in prices if n % 3 == 0 or prices[n] > 100
+        ]
+        high = (n for n in prices if prices[n] > 105)
+        assert [tuple(e.content.values()) for e in counts] == list(enumerate(high, 1))
+        assert [each.seq for each in matching] == [n for n in range(2000, 2500) if n % 3 == 2]

@@ -1,0 +1,76 @@
+"""A site that is a fabric of its own, with a sink to its hub."""
+
+import socket
+from itertools import islice
+
+import pytest
+from brokers_for_tests import until
+from http_for_tests import KEY
+
+import activebroker as ab
+from activebroker.core import errors
+
+
+@pytest.fixture
+def port(tmp_path, monkeypatch):
+    monkeypatch.setenv("HUB_TOKEN", KEY)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
+def hub_at(port):
+    return ab.Fabric(["hub"], http=ab.Http(f"127.0.0.1:{port}", key=KEY))
+
+
+def add_sink(site, port, token="${HUB_TOKEN}", **options):
+    url = f"activebroker+http://127.0.0.1:{port}/alarms"
+    return site.channel("alarms", ab.Json).add_sink(url, token=token, interval=0.05, **options)
+
+
+def alarms(numbers):
+    return [{"n": n, "text": "x" * 1000} for n in numbers]
+
+
+@pytest.mark.slow(ci=True)
+def test_a_site_delivers_without_its_hub_which_then_gets_the_wanted_events_once(port):
+    with ab.Fabric(["site"]) as site:
+        sink, local = add_sink(site, port, supplier="oslo"), site.channel("alarms").subscribe()
+        with site.channel("alarms").supplier() as supplier:
+            for first in range(0, 12_000, 1000):  # more than a sink's flow holds
+                supplier.publish_batch(batch := alarms(range(first, first + 1000)))
+                assert [each.content for each in islice(local, 1000)] == batch
+        until(lambda: "cannot be reached" in sink.status()["error"], "the status")
+        with hub_at(port) as hub:
+            got = hub.channel("alarms", ab.Json).subscribe(where="n % 1000 = 7", timeout=30)
+            sink.close()
+            hub.channel("alarms").close()
+            expected = [("oslo", each) for each in alarms(range(7, 12_000, 1000))]
+            assert [(each.supplier, each.content) for each in got] == expected
+
+
+def test_the_next_program_sends_the_backlog_of_the_last(port):
+    with ab.Fabric(["site"]) as site:
+        sink = add_sink(site, port)
+        with site.channel("alarms").supplier() as supplier:
+            supplier.publish_batch(alarms([1, 2]))
+            supplier.flush(acknowledged=True)
+        sink.close(discard=True)
+    with hub_at(port) as hub:
+        got = hub.channel("alarms", ab.Json).subscribe(timeout=30)
+        with ab.Fabric(["site"]) as site:
+            add_sink(site, port)
+            assert [each.content["n"] for each in islice(got, 2)] == [1, 2]
+            with site.channel("alarms").supplier() as supplier:
+                supplier.publish({"n": 3})
+        hub.channel("alarms").close()
+        assert [each.content["n"] for each in got] == [3]
+
+
+def test_a_wrong_token_fails_a_new_sink_and_is_not_shown(port):
+    with hub_at(port), ab.Fabric(["site"]) as site:
+        with pytest.raises(errors.ActiveBrokerError, match="not the key or a token") as refusal:
+            add_sink(site, port, token="wrong-token")
+        assert "wrong-token" not in str(refusal.value)
+        with pytest.raises(errors.InvalidOption, match="HUB_TOKEN"):
+            site.channel("alarms").add_sink(f"activebroker+http://127.0.0.1:{port}/alarms")
