@@ -407,6 +407,9 @@ class Inlets:
             if opened.subscriber:
                 self._plane.awake[inlet.id] = stage
             self._plane.facts.append(InputBegan(inlet.id, opened.flow))
+        elif opened.rereads and opened.subscriber and inlet.received:
+            # A recovered step retains the output that it repeats, and does not send it.
+            self._acknowledge_soon(inlet, inlet.received)
         self._drop_broken(inlet)
 
     def _drop_broken(self, inlet: Inlet) -> None:

@@ -75,6 +75,22 @@ def test_a_restarted_device_does_not_wait_for_output_that_a_subscription_has_had
     assert not play([UPPER], steps, faults, **DEVICE).violations
 
 
+@pytest.mark.parametrize("lost_at", [0.1, 0.3, 0.8])
+def test_a_recovered_step_at_a_broker_does_not_wait_for_output_that_a_subscription_has_had(lost_at):
+    scene = Divided(evacuates=True)
+    scene.add_source("atlanta", "dallas")
+    step = scene.derive(All, "reno")
+    west = scene.subscribe("west", step)
+    scene.append(6)
+    scene.net.run_for(lost_at)
+    scene.net.crash("reno")
+    scene.net.run_for(FOUND_LOST)
+    assert records_in(west.intake.batches) == scene.due()
+    outlets = [each for host in scene.net.alive() for each in host.node.plane.outlets.values()]
+    assert not [each.channel for each in outlets if each.unacknowledged]
+    scene.finish(west)
+
+
 def test_a_subscription_that_rejoins_does_not_get_again_what_readers_repeat():
     scene = Divided()
     scene.add_source("atlanta", "dallas")
