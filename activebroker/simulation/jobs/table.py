@@ -79,6 +79,8 @@ class TableOwner:
         lease = self._world.options.lease or None
         for name in job.tables:
             yield from chain.add(Derive(CHANGES, name, code.keeper(name), at, "", lease))
+            if job.feed == "log":
+                self._world.inputs.setdefault(name, []).append(f"{CHANGES}.log")
         if job.feed != "log":
             yield from self._fill()
         if self._topic is not None:
