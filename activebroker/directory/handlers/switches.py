@@ -10,6 +10,8 @@ what an end hook makes of them later, until a supplier of that name opens.
 
 from __future__ import annotations
 
+import math
+
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     ActiveBrokerError,
@@ -31,6 +33,7 @@ from activebroker.directory.model.rights import restricted, right_of
 from activebroker.directory.model.roles import Log
 from activebroker.directory.persistence.format import CHANNEL
 from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.matching.chunk import COUNTED
 from activebroker.protocol.orders import (
     AdmitSupplier,
     AwaitMarks,
@@ -40,7 +43,7 @@ from activebroker.protocol.orders import (
     SendMarks,
 )
 from activebroker.protocol.requests import SwitchChannel
-from activebroker.protocol.specs import CAUSAL, Offsets, later
+from activebroker.protocol.specs import CAUSAL, Offsets, later, of_suppliers
 
 
 def switch(
@@ -99,6 +102,11 @@ class _Switch:
             raise
         if (new := self._new.inlets.get(body.new_inlet)) is not None:
             new.since, new.floor = old.since, later(old.floor or {}, floors.offsets)
+            if old.position is not None and (bookmark := old.position.bookmark).heard:
+                # It has rejoined, so absent suppliers may owe it events from before that.
+                had = bookmark.offsets if self._old.sequenced else {}
+                had = {e: at for e, at in of_suppliers(had, new.absent).items() if at[1] < COUNTED}
+                new.since, new.floor = -math.inf, later(new.floor, had)
             floors.report(new, at)
         yield from self._wiring.remove_inlet(self._old, body.inlet)
         return at

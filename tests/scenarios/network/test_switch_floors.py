@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 from scene_for_tests import FOUND_LOST, Scene, Sink, Source
+from test_epochs import cut_off
 
+from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.numbered import begin_of
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.simulation.model.filters import Count, HoldBack
@@ -87,6 +89,23 @@ def test_what_a_supplier_published_while_it_was_away_is_a_gap() -> None:
     scene.ask("dallas", OpenSupplier("x", "A", "dallas", again=True, paused=(5, 0.0)))
     scene.settle()
     assert any(e.consumer and e.covers("A", 3) and e.last == 4 for e in after.intake.gaps)
+
+
+@pytest.mark.parametrize(("owed", "gaps"), [(0, []), (2, [("A", 3, 4, False)])])
+def test_what_an_absent_supplier_owes_a_subscription_that_has_rejoined_is_a_gap(owed, gaps):
+    scene = Scene(rejoining=True)
+    (source := scene.supplier("east", "A")).publish(1, 1, 1)
+    scene.settle()
+    graph, west, rejoin = scene.directory.graph, scene.host("west"), cut_off(scene)
+    bookmark = Bookmark(graph.new_number(), {"A": (graph.channels["x"].outlet("A").stream, 3)})
+    for _ in range(owed):
+        source.publish(1)
+    scene.net.run_for(FOUND_LOST)
+    west.node.inlets.bookmarks.before[1_000_000] = bookmark  # as its former node would leave it
+    after = scene.switch(scene.subscribe("west", "x"), scene.derive(Count, "atlanta"))
+    rejoin(source)
+    scene.settle()
+    assert told(after) == gaps
 
 
 def test_what_was_lost_on_the_old_way_before_the_new_one_began_is_a_gap() -> None:
