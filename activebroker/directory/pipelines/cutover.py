@@ -2,7 +2,8 @@
 
 1. Each filter is sent what either version wants.
 2. The filters pause, parents first, each with a checkpoint. A checkpoint is stored only when the
-   subscribers have acknowledged all earlier output, so no event is left between two of them.
+   subscribers have acknowledged all earlier output, so no event is left between two of them. A log
+   acknowledges what it has stored, so a filter below one first waits for those events.
 3. Stages without flows make the new states, or get them from the paused stages that have migrated
    their keys ahead. If anything has failed so far, the filters continue.
 4. One write stores all new code, states and parents.
@@ -24,6 +25,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import ApplyFailed, Cause
 from activebroker.directory.engine.changes import Attempt, Calls, Change, Together, together
 from activebroker.directory.engine.context import Context
+from activebroker.directory.engine.hops import lineage, pass_hops
 from activebroker.directory.engine.wiring import Wiring
 from activebroker.directory.handlers.stopped_upgrades import StoppedUpgrades
 from activebroker.directory.handlers.upgrades import LATE, STAYS, Failure, refusal, will_count
@@ -31,7 +33,7 @@ from activebroker.directory.handlers.widening import orders_for, relays_of, wide
 from activebroker.directory.model.channels import Channel, Derived
 from activebroker.directory.model.derivation import Next
 from activebroker.directory.model.graph import Graph
-from activebroker.directory.model.roles import Sink
+from activebroker.directory.model.roles import Log, Sink
 from activebroker.directory.pipelines.inheritance import Inheritance
 from activebroker.directory.pipelines.splices import UNDECIDED, Splices
 from activebroker.directory.recovery import stale_predicates, stretches
@@ -116,9 +118,12 @@ class Cutover:
         for level in levels:
             widened |= yield from self._widen(level, replaced, until)
         until = self.context.now + patience
+        paused: set[Channel] = set()
         for level in levels:
             yield from self._retain([each for each in level if each in replaced], until)
+            yield from together(self._drain_logs(each, paused, until) for each in level)
             yield from together(self._pause(e, self._changes[e], widened[e], until) for e in level)
+            paused.update(level)
         ready = self.inheritance.set_checkpoints()
         coded = [e for e in self._restarts if e in envelopes or e in self._inserted]
         coded = [each for each in coded if each not in ready]
@@ -154,6 +159,15 @@ class Cutover:
         for relay, step in relays.items():
             if not (yield from self.wiring.pushdown.flush(relay, until)):
                 raise error_of(step, Failure(Cause.TIMEOUT, f"{STAYS}: a relay above it {LATE}"))
+
+    def _drain_logs(self, step: Derived, paused: set[Channel], until: float) -> Change[None]:
+        """Wait until a step has taken what the logs above it have got from paused steps."""
+        logs = (each for each in lineage(step, paused) if isinstance(each, Log))
+        if all(paused.isdisjoint(lineage(each)) for each in logs):
+            return
+        graph, left = self.context.graph, max(0.0, until - self.context.now)
+        if not (yield from pass_hops(graph, step, list, paused, patience=left, log_patience=left)):
+            raise error_of(step, Failure(Cause.TIMEOUT, f"{STAYS}: a log above it {LATE}"))
 
     def _pause(
         self, step: Derived, change: Next, widened: dict[int, Offsets], until: float

@@ -6,7 +6,8 @@ from scene_for_tests import FOUND_LOST, Scene
 from activebroker.events import describe
 from activebroker.filters.shipping.next_version import pack_successor
 from activebroker.protocol.pipelines import Revision, Step
-from activebroker.protocol.requests import ApplyPipeline, Reconfigure
+from activebroker.protocol.requests import ApplyPipeline, Derive, Reconfigure
+from activebroker.protocol.specs import LogSpec
 from activebroker.simulation.model.filters import ITEM, KEY, All, Count, envelope_of
 
 
@@ -127,3 +128,30 @@ def test_all_branches_continue_if_one_cannot_pause(fault):
     scene.net.run_for(FOUND_LOST)
     assert not scene.paused()
     scene.check(envelope_of(Count))
+
+
+@pytest.mark.slow(ci=True)
+@pytest.mark.parametrize("parent", ["log", "mid"])
+def test_a_step_below_a_log_pauses_after_all_that_a_changed_step_above_has_stored(parent):
+    scene, first = Scene(), step("first", "x")
+    scene.ask("west", revision(1, [first]))
+    scene.net.make_home("atlanta")
+    log = Derive("first", "log", envelope_of(All), "atlanta", "west", None, LogSpec("log", 0))
+    scene.ask("west", log)
+    steps = [first, step("mid", "log", All, "hub"), step("last", parent, at="dallas")]
+    scene.ask("west", revision(2, steps))
+    source, sink = scene.supplier("east", "A"), scene.subscribe("west", "last")
+    for tick in range(300):
+        scene.net.soon(tick / 50, lambda _: source.publish(0))
+    upgrades = [Reconfigure(e, successor(Count), "west", 20.0, True) for e in ("first", "last")]
+    answer = scene.begin("west", revision(3, steps, upgrades=tuple(upgrades)))
+    stages = scene.host("dallas").node.plane.stages.built.values()
+    changed = [each for each in stages if each.spec.channel in ("first", "last")]
+    scene.net.run_until(lambda: any(each.processor.changer.is_paused for each in changed))
+    scene.net.network.cut("atlanta", "hub" if parent == "mid" else "dallas", 1.0)
+    scene.net.run_until(lambda: all(each.processor.changer.is_paused for each in changed))
+    above, below = (each.outlet.offsets for each in changed)
+    assert above == below != {}
+    scene.net.run_until(lambda: answer.done and source.published == 300)
+    scene.finish(sink)
+    assert answer.error is None and sink.traces == counted(source, 2)
