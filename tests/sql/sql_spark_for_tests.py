@@ -239,11 +239,18 @@ def _replaying(pipeline: Pipeline) -> dict[Step, dict]:
     places, draw = {}, random.Random(f"places {pipeline.seed}")
     for step in pipeline.steps:
         places[step] = place = {"at": HUB}
-        if has_key(step) and draw.random() < 0.3:
+        # Key groups refuse a partial window on JSON: see the table of combinations.
+        is_refused = "partial" in step.options and _is_json(step.parents[0])
+        if has_key(step) and draw.random() < 0.3 and not is_refused:
             place |= {"at": [HUB], "groups": draw.choice((1, 3))}  # fewer or more than tasks
         if logs := [pipeline.channel(own) for own in step.parents if not own.parents]:
             place["since"] = dict.fromkeys(logs, 0) if len(step.parents) > 1 else 0
     return places
+
+
+def _is_json(step: Step) -> bool:
+    """Whether a step's events are JSON, or results of windows on JSON."""
+    return step.type == "Json" or ("Result" in step.type and any(map(_is_json, step.parents)))
 
 
 def _begin(trial: Trial, fabric: ab.Fabric, folder: Path) -> None:
