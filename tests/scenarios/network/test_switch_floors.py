@@ -101,7 +101,7 @@ def test_what_an_absent_supplier_owes_a_subscription_that_has_rejoined_is_a_gap(
     for _ in range(owed):
         source.publish(1)
     scene.net.run_for(FOUND_LOST)
-    west.node.inlets.bookmarks.before[1_000_000] = bookmark  # as its former node would leave it
+    west.node.inlets.bookmarks.before = {1_000_000: bookmark}  # as its former node would leave it
     after = scene.switch(scene.subscribe("west", "x"), scene.derive(Count, "atlanta"))
     rejoin(source)
     scene.settle()
