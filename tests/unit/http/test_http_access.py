@@ -56,6 +56,9 @@ def request(http, path, method, operation):
     required = [e for e in operation.get("parameters", ()) if e["in"] == "query" and e["required"]]
     query = {each["name"]: "sales" for each in required}
     body = {"position": 0, "region": "eu", "cents": 1} if "requestBody" in operation else None
+    if "{device}" in path:  # a valid upload, so that only its token can be refused
+        numbers = dict.fromkeys(("acknowledged", "first", "end", "published"), 0)
+        body = {"protocol": 1, "spool": "12345678", "stream": None, **numbers}
     with http.stream(method, path.format(**named), params=query, json=body) as response:
         return response.status_code
 
