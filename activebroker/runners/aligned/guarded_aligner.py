@@ -97,7 +97,7 @@ class GuardedAligner(Aligner):
         `drained` names the suppliers that are known to have no unread input.
         """
         if self._watch.is_live and (clock := self._clock) is not None and clock.decides:
-            self._go_live(self._watch.present(clock), clock, times_of)
+            self._go_live(self._watch, clock, times_of)
         if (clocks := self.clocks) is None:
             return False
         if clocks.clock.decides:
@@ -197,14 +197,20 @@ class GuardedAligner(Aligner):
                 published = clock.now / clock.second if of is None else of.times[row].item() / 1e9
                 watch.see(name, time, published, clock)
 
-    def _go_live(self, present: Time, clock: Clock, times_of: TimesOf) -> None:
+    def _go_live(self, watch: ClockWatch, clock: Clock, times_of: TimesOf) -> None:
         """Decide that times are those of clocks, and take back the ones that were too far ahead.
-        Suppliers that have ended with such times are only named."""
-        merge, self.merge.watch = self.merge, msgspec.UNSET
+        Suppliers that have ended with such times, or have advanced the watermark, are only named.
+        """
+        merge, present, self.merge.watch = self.merge, watch.present(clock), msgspec.UNSET
         guard = merge.guard = merge.guard or ClockGuard()
         guard.is_live = guard.has_decided = True
         fresh = ClockGuard()
-        fresh.admit(later(later(clock.now, present), merge.watermark), clock)
+        fresh.admit(later(clock.now, present), clock)
+        if merge.watermark is not None and merge.watermark > fresh.ceiling:
+            for name, pace in watch.ahead.items():
+                if pace.time >= merge.watermark and not self._is_vouched(name):
+                    guard.name(name, pace.time, "advanced", clock)
+        fresh.admit(later(clock.now, merge.watermark), clock)
         known = merge.suppliers.items()
         ahead = [n for n, e in known if e.newest is not None and e.newest > fresh.ceiling]
         guard.ceiling, guard.skew = fresh.ceiling, fresh.skew

@@ -329,3 +329,17 @@ def test_a_supplier_that_has_ended_before_the_stream_was_live_is_named():
     for _ in range(5):
         fleet.tick(good=0)
     assert fleet.is_exact("good") and fleet.blamed == {"bad"}
+
+
+@pytest.mark.parametrize("error", [YEAR, DAY])
+def test_a_clock_that_has_advanced_the_watermark_during_a_recovery_is_named(error):
+    fleet = Fleet(["good", "bad"])
+    fleet.tick(good=0, bad=0)
+    fleet.decides = False
+    for second in range(10):
+        fleet.tick(good=0, bad=error * (second > 4))
+    fleet.run("good", "bad")  # their ends
+    fleet.decides = True
+    fleet.standing = fleet.run()
+    assert fleet.results("good") == fleet.due("good", until=NOW + DAY)
+    assert fleet.named == {"bad": "advanced"} and fleet.blamed == {"bad"}
