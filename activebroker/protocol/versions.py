@@ -43,6 +43,8 @@ ROW_KEYS = 31  # from which a source asks for the keys of the sinks and tables d
 
 JOURNAL = 31  # from which a data directory appends small writes to a journal
 
+PLACEMENT = 31  # from which a pipeline may place itself, and a step may run in each zone
+
 
 class Added(NamedTuple):
     version: int

@@ -70,27 +70,29 @@ def step(kind: str, revision: int) -> Any:
     return Deduplicate(key="id", within=86_400 + revision) if kind == "deduplicate" else Account
 
 
-def pipeline(kind: str, revision: int) -> Callable[[Any], None]:
+def pipeline(kind: str, revision: int, groups: int = 0) -> Callable[[Any], None]:
+    place: dict[str, Any] = {"at": [*NAMES[:2]], "groups": groups} if groups else {"at": "dallas"}
+
     def many_keys(fabric: Any) -> None:
-        fabric.channel("rows", Row).derive(step(kind, revision), name="out", at="dallas")
+        fabric.channel("rows", Row).derive(step(kind, revision), name="out", **place)
 
     return many_keys
 
 
 class Trial:
-    def __init__(self, home: Path, kind: str, keys: int, stack: ExitStack) -> None:
+    def __init__(self, home: Path, kind: str, keys: int, stack: ExitStack, groups: int = 0) -> None:
         self.home, self.kind, self.keys, self.brokers = home, kind, keys, Brokers(home)
         self.totals, self.times = np.zeros(keys, np.int64), np.zeros(keys, np.int64)
         self.now, self.asked, self.cpu = 0, 0, dict[int, float]()
         stack.callback(lambda: self.brokers.stop(*self.brokers.running, kill=True))
         self.client = stack.enter_context(ExitStack())
         self.brokers.start(*NAMES)
-        self.connect(revision=1)
+        self.connect(revision=1, groups=groups)
 
-    def connect(self, revision: int = 0) -> None:
+    def connect(self, revision: int = 0, groups: int = 0) -> None:
         self.fabric = self.client.enter_context(ab.connect(self.brokers.address))
         if revision:
-            self.fabric.apply(pipeline(self.kind, revision))
+            self.fabric.apply(pipeline(self.kind, revision, groups))
         self.out = self.fabric.channel("out")
         self.rows = self.client.enter_context(self.fabric.channel("rows", Row).supplier("shop"))
         self.answers = self.client.enter_context(self.out.subscribe(where="cents < 0"))
@@ -127,11 +129,11 @@ class Trial:
         self.publish([-self.asked], [-1])  # so that the watermark passes the question
         next(each for each in self.answers if each.content.id == -self.asked)
 
-    def meanwhile(self, action: Callable[[], object]) -> float:
-        """Ask five times a second during an action. Returns the longest wait for an answer."""
+    def meanwhile(self, action: Callable[[], object], interval: float = 0.2) -> float:
+        """Ask at intervals during an action. Returns the longest wait for an answer."""
         with ThreadPoolExecutor(1) as thread:
             done, longest = thread.submit(action), 0.0
-            while not wait([done], 0.2).done:
+            while not wait([done], interval).done:
                 began = time.monotonic()
                 self.ask()
                 longest = max(longest, time.monotonic() - began)

@@ -9,13 +9,14 @@
 4. *Narrow.* Each step is sent only what its version wants.
 
 So the key groups of a filter take new code at one cut, and a failed migration changes none of them.
+Their merger has none of the filter's state, and changes after them, which shortens the pause.
 A `Cutover` also stores all states in one write, but restarts the stages, which pauses a filter many
 times as long (`benchmarks.state.many_keys` has both).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -86,28 +87,44 @@ def _carry_out(levels: list[list[InPlaceChange]]) -> Change[ChangeFailure | None
     for change in changes:
         if not (yield from change.widen()):
             return SILENT_SOURCE
+    *others, last = changes
+    if not (others and last.step.key_groups):
+        return (yield from _at_one_cut(levels, changes))
+    if last.has_new_code:  # a rehearsal, so that code which it cannot load changes no key group
+        if failure := (yield from last.prepare()):
+            return failure
+        yield from last.release()
+    # Users see the merger's envelope. While that is the old one, they can repeat the request.
+    failure = yield from _at_one_cut(levels[:-1], changes)
+    return failure or (yield from _at_one_cut(levels[-1:], changes))
+
+
+def _at_one_cut(
+    levels: list[list[InPlaceChange]], whole: list[InPlaceChange]
+) -> Change[ChangeFailure | None]:
+    """Prepare the changes level by level, and then take them all. `whole` has all changes of the
+    request."""
+
+    def failure_of(
+        changes: list[InPlaceChange], failures: Sequence[ChangeFailure | None]
+    ) -> ChangeFailure | None:
+        is_partial = len(whole) > 1 and any(change.has_begun for change in whole)
+        for change, failure in zip(changes, failures, strict=True):
+            if failure:
+                return failure.after_others(change.step.name) if is_partial else failure
+        return None
+
+    changes = [change for level in levels for change in level]
     for level in levels if changes[0].has_new_code else ():
-        if failure := _first((yield from together(change.prepare() for change in level))):
+        if failure := failure_of(level, (yield from together(e.prepare() for e in level))):
             return failure
-    # Users see the last step's envelope. While that is the old one, they can repeat the request.
-    for level in filter(None, (changes[:-1], changes[-1:])):
-        failures = yield from together(change.take() for change in level)
-        for change, failure in zip(level, failures, strict=True):
-            if failure and len(changes) > 1 and any(other.has_begun for other in changes):
-                return failure.after_others(change.step.name)
-        if failure := _first(failures):
-            return failure
-    return None
+    return failure_of(changes, (yield from together(change.take() for change in changes)))
 
 
 def _end(changes: list[InPlaceChange]) -> Change[None]:
     yield from together(change.release() for change in changes)
     for change in reversed(changes):
         yield from change.narrow()
-
-
-def _first(failures: Iterable[ChangeFailure | None]) -> ChangeFailure | None:
-    return next(filter(None, failures), None)
 
 
 class InPlaceChange:
@@ -190,6 +207,7 @@ class InPlaceChange:
         keep = ((node, KeepStage(order.stage, self._next.id)) for node, order in self._asked)
         if self._asked:
             yield from self._wiring.tidy(keep)
+        self._asked, self._ready = [], []
 
     def narrow(self) -> Change[None]:
         """End the change, and have the step sent only what its version wants."""

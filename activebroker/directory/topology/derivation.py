@@ -43,6 +43,7 @@ class Placement:
     # until then it can restart elsewhere.
     returning: bool = False
     stages: dict[int, PlacedStage] = field(default_factory=dict)
+    is_automatic: bool = False  # its pipeline has `Auto`, and it has no place of its own
     is_starting: bool = False  # it is being derived, so no supplier has fed it before
     relieves: str = ""  # the supplier that has offloaded it by itself, and will take it back
     # The stage that has migrated keys ahead of a change, and the signature of that envelope.

@@ -8,6 +8,7 @@ from activebroker import KeyedFilter
 from activebroker.core.errors import Cause, ReconfigurationFailed
 from activebroker.events import describe
 from activebroker.fabric.requests.derivation import Wanted, pack_steps
+from activebroker.node.stage.states import StageState
 from activebroker.protocol.pipelines import Revision, Step
 from activebroker.protocol.requests import (
     ApplyPipeline,
@@ -62,9 +63,9 @@ class HalfUpgraded(Scene):
         self.pay()
         answer = self.begin("west", replace(self.upgrade(filter, migrate), patience=3.0))
         groups = self.derived("y").branches
-        stages = self.host("atlanta").node.plane.stages.built.values()
-        merger = next(each for each in stages if each.spec.channel == "y")
-        self.net.run_until(lambda: merger.processor.changer.change)  # the groups are prepared
+        stages = self.host("dallas").node.plane.stages.built.values()
+        last = [each.processor.scheduler for each in stages if each.spec.channel.startswith("y/")]
+        self.net.run_until(lambda: all(each.state is StageState.PREPARED for each in last))
         self.net.kill("dallas")
         self.net.run_until(lambda: answer.done)
         self.net.run_for(FOUND_LOST)
