@@ -66,6 +66,7 @@ class HalfUpgraded(Scene):
         stages = self.host("dallas").node.plane.stages.built.values()
         last = [each.processor.scheduler for each in stages if each.spec.channel.startswith("y/")]
         self.net.run_until(lambda: all(each.state is StageState.PREPARED for each in last))
+        self.net.run_until(lambda: any(each.state is not StageState.PREPARED for each in last))
         self.net.kill("dallas")
         self.net.run_until(lambda: answer.done)
         self.net.run_for(FOUND_LOST)
