@@ -27,7 +27,13 @@ from activebroker.events import EventType
 from activebroker.fabric.pipelines.halves import apart, why_together
 from activebroker.fabric.pipelines.predecessors import Predecessors
 from activebroker.fabric.pipelines.recording import Recorded
-from activebroker.fabric.pipelines.shard_keys import Proven, exchanges_of, key_below, why_unsharded
+from activebroker.fabric.pipelines.shard_keys import (
+    Proven,
+    exchanges_of,
+    is_window,
+    key_below,
+    why_unsharded,
+)
 from activebroker.fabric.pipelines.sibling_obstacles import makes_siblings, sibling_obstacles
 from activebroker.fabric.requests.derivation import Wanted, pack_steps
 from activebroker.fabric.requests.division import (
@@ -278,7 +284,7 @@ class Division:
             elif had > 1 and other.step.kind != "filter":
                 # A later sink or log reads the union, so that the shards keep their states.
                 why = why or f"{other.step.name!r} reads them all"
-            else:
+            elif had or not (is_window(recorded) and self._is_last_log(other)):
                 reason = "below it runs undivided" if can_follow else "needs the whole order"
                 return f"{other.step.name!r} {reason}"
         if not had or first.count == had or first.count % had:
@@ -290,6 +296,10 @@ class Division:
             return why
         self._kept[name] = f"it keeps its {had} shards, since {why}"
         return replace(first, count=had)
+
+    def _is_last_log(self, recorded: Recorded) -> bool:
+        """Whether a step is a log that no step reads. Like a subscriber, it can take a union."""
+        return recorded.step.kind == "log" and not self._children[recorded.step.name]
 
     def _running_shard(self, name: str) -> Shard | None:
         shard = (before := self._before.get(name)) and before.shard

@@ -78,15 +78,21 @@ def key_below(recorded: Recorded, key: Key, is_first: bool = False) -> Key | Non
         is_keyed = issubclass(spec.cls, KeyedFilter) and not _has_clock(spec)
         if not (is_keyed and isinstance(key, Proven) and {*key} <= {*_key_of(spec, "")}):
             return None
-    if spec.operator is not None:
-        from activebroker.windows import Aggregate  # windows are slow to import
-
-        if isinstance(spec.operator, Aggregate) and not any("." in field for field in key):
-            return Proven(key)
+    if is_window(recorded) and not any("." in field for field in key):
+        return Proven(key)
     targets = [envelope.copies.targets(field) for field in key]
     if all(targets) and (is_first or isinstance(key, Proven)):
         return Proven(old if old in new else new[0] for old, new in zip(key, targets, strict=True))
     return tuple(key)
+
+
+def is_window(recorded: Recorded) -> bool:
+    """Whether a step is an `Aggregate`."""
+    if not (operator := recorded.packed and FilterSpec.of(recorded.packed.filter).operator):
+        return False
+    from activebroker.windows import Aggregate  # windows are slow to import
+
+    return isinstance(operator, Aggregate)
 
 
 class Proven(tuple[str, ...]):

@@ -159,3 +159,36 @@ def test_the_reason_why_a_map_is_sent_all_events():
         why = {each.name: each.why for each in report(fabric.status(), at=0).channels}
     assert why["one"] == "conditions on its output cannot be rewritten for its input"
     assert why["two"] == "its filter may forward several events for one, or forward later"
+
+
+def logged(path, reads_log=False):
+    def shop(fabric):
+        window = Aggregate(Tumbling(20), **TIMED, n=Count())
+        counts = fabric.channel("placed", Step).derive(window, name="result")
+        log = counts.log(path, at="atlanta", name="kept")
+        if reads_log:
+            log.derive(Aggregate(Tumbling(100), time="start", n=Sum("n")), name="all")
+
+    return shop
+
+
+def test_a_window_above_a_log_is_divided_and_the_log_has_all_results(tmp_path):
+    def logged_results(at, path):
+        with ab.Fabric(brokers=BROKERS) as fabric:
+            changes = fabric.apply(logged(path), at=at)
+            assert ("in 3 shards by order" in str(changes)) == bool(at)
+            with fabric.channel("kept").subscribe(timeout=30) as results:
+                with (placed := fabric.channel("placed")).supplier("s") as supplier:
+                    supplier.publish_batch(steps(0))
+                placed.close()
+                return sorted(repr(each.content) for each in results)
+
+    assert logged_results(BROKERS, tmp_path / "a") == logged_results(None, tmp_path / "b") != []
+
+
+def test_a_window_stays_whole_above_a_log_that_runs_or_is_read(tmp_path):
+    with ab.Fabric(brokers=BROKERS) as fabric:
+        assert "result" in fabric.apply(logged(tmp_path, True), at=BROKERS, dry_run=True).serial
+        fabric.apply(logged(tmp_path))
+        changes = fabric.apply(logged(tmp_path), at=BROKERS)
+        assert "result" in changes.serial and {each.action for each in changes} <= {"moved"}
