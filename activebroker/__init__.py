@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect, serve
     from activebroker.fabric.connectors import SinkHandle, SourceHandle
     from activebroker.fabric.dead_letters import DeadLetter
+    from activebroker.fabric.each_zone import EachZone
     from activebroker.fabric.http_port import Http
     from activebroker.fabric.loaded_table import load_table
     from activebroker.fabric.table_handle import TableHandle
@@ -64,6 +65,7 @@ __all__ = [
     "Batch",
     "Channel",
     "DeadLetter",
+    "EachZone",
     "Event",
     "FIFOFilter",
     "Fabric",
@@ -119,6 +121,7 @@ _MODULES = {
     "activebroker.fabric": "Channel Fabric Subscription Supplier connect serve",
     "activebroker.fabric.connectors": "SinkHandle SourceHandle",
     "activebroker.fabric.dead_letters": "DeadLetter",
+    "activebroker.fabric.each_zone": "EachZone",
     "activebroker.fabric.http_port": "Http",
     "activebroker.fabric.loaded_table": "load_table",
     "activebroker.fabric.table_handle": "TableHandle",

@@ -44,6 +44,7 @@ class Feature(Enum):
     HTTP = "an HTTP client"
     # Places
     AT_SUPPLIER = '`at="supplier"`'
+    EACH_ZONE = "`EachZone`"
     KEY_GROUPS = "several brokers"
     MEMBERS_BROKER = "the broker of an invited member"
     RAY_PLACE = "a `RayPlace`"
@@ -61,7 +62,9 @@ class Feature(Enum):
     WINDOW = "a window or a pattern"
     PARTIAL = "`partial=True`"
     EACH = "`derive_each`"
+    SINCE = "`since=` or `backfill=`"
     # What is around it
+    PARENT_ELSEWHERE = "a derived parent that is not in each zone"
     CAUSAL = "causal order"
     UNTYPED = "an untyped channel"
     SOURCE = "a source"
@@ -85,6 +88,7 @@ class Feature(Enum):
     INTERCEPTS = "intercept hooks"
     STOP_ON_ERROR = '`on_error = "stop"`'
     IDLE_TIMEOUT = "`idle_timeout`"
+    NAMED_SUPPLIERS = "a partial window that names its `suppliers`"
     CLOSE_ON_IDLE = "`close_on_idle`"
     KEYED_MAX_JUMP = "`max_jump` in a keyed filter that lacks `shared = True` or a `time`"
     ORDERED_MAX_JUMP = "`max_jump` in a batch with `order_by`"
@@ -124,6 +128,33 @@ REFUSALS = (
         "`derive` runs a filter at its suppliers by default. For such a filter, write "
         "`at='consumer'`, or name `'spark'` or a broker",
         Cause.IS_SHARED,
+    ),
+    Refusal(
+        (F.EACH_ZONE,),
+        (F.SHARED, F.JOIN, F.CAUSAL),
+        "one instance serves the suppliers of all zones",
+        "Name a broker. A window runs its first half in each zone if it has `partial=True`",
+        Cause.IS_SHARED,
+    ),
+    Refusal(
+        (F.EACH_ZONE,),
+        (F.PARENT_ELSEWHERE,),
+        "a zone's shard takes its events from the suppliers, or from the parent's shard",
+        "Give the steps upstream `at=EachZone()` too, or name a broker",
+    ),
+    Refusal(
+        (F.EACH_ZONE,),
+        (
+            F.EACH,
+            F.SHARED_OBJECTS,
+            F.INTERCEPTS,
+            F.STOP_ON_ERROR,
+            F.SINCE,
+            F.SWITCH,
+            F.NAMED_SUPPLIERS,
+        ),
+        "each zone's shard starts, runs and stops by itself, under a name of its own",
+        "Name a broker",
     ),
     Refusal(
         (F.MOVE_TO_SUPPLIER,),

@@ -16,6 +16,7 @@ from activebroker.events.match import Match, match_type
 from activebroker.fabric.actor_place import ActorPlace
 from activebroker.fabric.backfill import Home
 from activebroker.fabric.dead_letters import DeadLetters
+from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.endpoints import Endpoints
 from activebroker.fabric.filter_handle import FilterHandle, move_filter
 from activebroker.fabric.letter_sinks import send_all_fields
@@ -30,6 +31,7 @@ from activebroker.fabric.requests.logs import request_log
 from activebroker.fabric.requests.partitioning import partitioning_of
 from activebroker.fabric.requests.since import Since, Until, position_of
 from activebroker.fabric.requests.upgrade import Upgrades
+from activebroker.fabric.requests.zones import request_in_zones
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.stream_join import derive_from
@@ -145,7 +147,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         self,
         filter: object,
         *,
-        at: str | SparkPlace | ActorPlace | Sequence[str] = "supplier",
+        at: str | SparkPlace | ActorPlace | EachZone | Sequence[str] = "supplier",
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
@@ -168,7 +170,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         RayPlace, or a SparkPlace; "spark" is SparkPlace(). If a process cannot run the filter at
         "supplier", it runs in this process, or at the next place that can. On a channel with causal
         order, "supplier" is the place of its sequencer. A window or a pattern needs the events of
-        all suppliers, so for these "supplier" means "consumer".
+        all suppliers, so for these "supplier" means "consumer". With `EachZone()`, each supplier's
+        instance runs at a broker of that supplier's zone.
 
         Several brokers in a list, or the actors of a RayPlace, share the work: a KeyedFilter is
         partitioned by key and a stateless one by rows, into a fixed number of key `groups`. By
@@ -428,7 +431,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         return channel
 
     def _deploy(self, packed: Packed, wanted: Wanted) -> Channel:
-        if wanted.backfill is None:
+        if wanted.backfill is None or isinstance(wanted.at, EachZone):
             return self._request(packed, wanted)
         backfills, replays = self._membership.backfills, wanted.since.get(self.name) is not None
         if replays:
@@ -453,7 +456,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         return channel
 
     def _request(self, packed: Packed, wanted: Wanted) -> Channel:
-        known = request_channel(self._membership, self.name, packed, wanted)
+        request = request_in_zones if isinstance(wanted.at, EachZone) else request_channel
+        known = request(self._membership, self.name, packed, wanted)
         channel = Channel._of(self._membership, known, packed.extraction)
         channel._adopt(packed, known.needs_code)
         return channel

@@ -12,11 +12,13 @@ from activebroker.core import deprecated
 from activebroker.core.combinations import Feature, refusal
 from activebroker.events import EventType
 from activebroker.fabric.actor_place import ActorPlace, pool_for, rolled_back
+from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.requests import parameters, states
 from activebroker.fabric.requests.derivation import Packed, halves_of
 from activebroker.fabric.requests.long_events import outlasting
 from activebroker.fabric.requests.partitioning import brokers_in
 from activebroker.fabric.requests.upgrade import Upgrades
+from activebroker.fabric.requests.zones import move_to_zones
 from activebroker.fabric.session.membership import Membership
 from activebroker.protocol.requests import StartReplay
 from activebroker.runners.state_views import NO_KEY
@@ -206,7 +208,10 @@ class FilterHandle:
         states.reset_watermark(self._membership, self.name, to, timeout)
 
     def move(
-        self, to: str | SparkPlace | ActorPlace | Sequence[str], *, timeout: float | None = None
+        self,
+        to: str | SparkPlace | ActorPlace | EachZone | Sequence[str],
+        *,
+        timeout: float | None = None,
     ) -> None:
         """Move this channel's filter, or its sequencer, to another place while events flow.
 
@@ -214,7 +219,7 @@ class FilterHandle:
 
         A filter that was derived on a list of brokers takes another list, or one broker. Only the
         key groups that change their broker move, one at a time; if one fails, the earlier ones
-        stay moved.
+        stay moved. `EachZone()` returns the shards of a step that was derived there to their zones.
 
         `timeout` is for each phase. By default it is 30 s, and the call also waits for the events
         that the filter is slow at or loops in, up to ten of them, each up to its `event_seconds`.
@@ -234,10 +239,12 @@ class FilterHandle:
 def move_filter(
     membership: Membership,
     name: str,
-    to: str | SparkPlace | ActorPlace | Sequence[str],
+    to: str | SparkPlace | ActorPlace | EachZone | Sequence[str],
     timeout: float,
 ) -> None:
-    if isinstance(to, ActorPlace):
+    if isinstance(to, EachZone):
+        move_to_zones(membership, name, timeout)
+    elif isinstance(to, ActorPlace):
         ask = partial(membership.move, name, timeout=timeout, pool=pool_for(to, name))
         with rolled_back(name):
             membership.at_place(to, ask)

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from activebroker.events import Event
 from activebroker.fabric.actor_place import ActorPlace
+from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.requests.since import Since, Until
 from activebroker.filters import FIFOFilter
 from activebroker.filters.call_options import CallOptions
@@ -68,7 +69,7 @@ Selector: TypeAlias = (
 class _ChannelOptions(TypedDict, total=False):
     """The keyword arguments of `Channel.derive` that need no async filter."""
 
-    at: str | SparkPlace | ActorPlace | Sequence[str]
+    at: str | SparkPlace | ActorPlace | EachZone | Sequence[str]
     name: str | None
     keep: bool
     lease: float | None

@@ -87,3 +87,4 @@ class Device(msgspec.Struct, frozen=True):
     # that program has the same events, and knows of nobody who has sent them.
     inherited: Ranges | msgspec.UnsetType = msgspec.UNSET
     superseded: Ranges | msgspec.UnsetType = msgspec.UNSET  # those of disks that were replaced
+    zone: str | msgspec.UnsetType = msgspec.UNSET  # of `node`, if that has one

@@ -133,3 +133,4 @@ class PipelineInfo(msgspec.Struct, frozen=True):
     asked: Revision | None = None
     running: dict[str, Running] = {}
     brokers: tuple[str, ...] = ()  # that its stored revisions, or those steps, name
+    zones: dict[str, tuple[str, ...]] = {}  # the fabric's brokers by zone, the central zone first

@@ -119,6 +119,11 @@ ADDITIONS: dict[str, Added] = {
     "OldToken": Added(TOKENS, ignorable=True),
     "Invited.replaced": Added(TOKENS, ignorable=True),
     "Member.key": Added(TOKENS, ignorable=True),
+    #
+    # Each zone
+    "Shard.zones": Added(PLACEMENT),
+    "PipelineInfo.zones": Added(PLACEMENT, ignorable=True),
+    "Device.zone": Added(PLACEMENT, ignorable=True),
 }
 
 

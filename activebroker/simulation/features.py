@@ -105,6 +105,7 @@ class Feature(StrEnum):
     CLONED_DEVICE = auto()  # a second small device runs on a copy of the first one's disk
     CLONED_SPOOL = auto()  # likewise, a second process with a spool
     WRONG_CLOCK = auto()  # of one supplier, at aligned filters without `max_jump`
+    EACH_ZONE = auto()  # the first filters have a shard for each zone
 
 
 F = Feature
@@ -167,6 +168,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.ROTATION: 0.3,  # likewise
     F.CLONED_DEVICE: 0.25,  # likewise
     F.CLONED_SPOOL: 0.15,  # of those that have a spool
+    F.EACH_ZONE: 0.06,
     F.EMPTY_DISK: 0.06,
     F.WRONG_CLOCK: 0.25,  # of the jobs that have event time anyway
 }
@@ -214,6 +216,8 @@ OF_THE_ROOT = {F.CAUSAL: Property.CAUSAL}
 WITHOUT_HISTORY = F.SOURCE, F.NUMBERED, F.FULL_SPOOL, F.CAUSAL, F.SMALL_DEVICE, F.CLONED_SPOOL
 # Shards neither read the past, nor see the times of all keys.
 WITHOUT_SHARDS = F.REPLAY, F.HISTORY, F.MAX_JUMP
+# The shard of a zone starts with live events, and its union allows no hooks downstream.
+WITHOUT_ZONES = F.REPLAY, F.HISTORY, F.HOOKS
 OF_A_REQUEST = {
     F.NUMBERED: Property.PUBLISH_ONCE,
     F.RULES: Property.EACH,
@@ -236,6 +240,8 @@ def are_allowed(features: Iterable[Feature]) -> bool:
     if {F.WRONG_CLOCK, F.MAX_JUMP} <= present:  # that guard wants dates, which jobs lack
         return False
     if F.SHARDS in present and not present.isdisjoint(WITHOUT_SHARDS):
+        return False
+    if F.EACH_ZONE in present and not present.isdisjoint(WITHOUT_ZONES):
         return False
     roots = [OF_THE_ROOT[each] for each in present if each in OF_THE_ROOT]
     return all(combine(*roots, OF_A_REQUEST[each]) for each in present if each in OF_A_REQUEST)

@@ -15,6 +15,7 @@ from functools import reduce
 from msgspec.structs import replace
 
 from activebroker.core.errors import ApplyFailed, Cause
+from activebroker.core.streams import supplier_in
 from activebroker.directory.changes.repetition import await_repetition
 from activebroker.directory.changes.splices import count_as_served, why_no_successor
 from activebroker.directory.plans import plan
@@ -22,7 +23,7 @@ from activebroker.directory.plans.deployment import add_step
 from activebroker.directory.recovery import stale_predicates
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.steps import Change
-from activebroker.directory.streams import ended_streams
+from activebroker.directory.streams import ended_streams, supplier_zones
 from activebroker.directory.topology.channels import Channel, Derived, PlacedInlet
 from activebroker.directory.topology.derivation import Definition
 from activebroker.directory.topology.names import channel_named
@@ -31,7 +32,7 @@ from activebroker.directory.wiring.wiring import Wiring
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.pipelines import Heir, Step
 from activebroker.protocol.roles import FilterRole, Role, SinkRole
-from activebroker.protocol.specs import UNPLACED, Checkpoint, Offsets, later
+from activebroker.protocol.specs import UNPLACED, Checkpoint, Offsets, later, of_suppliers
 from activebroker.runners.partitioned.shard import Exchange, Shard
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.upgrades.next_version import history
@@ -70,7 +71,7 @@ class Inheritance:
             new.parent.versions if old.versions is old.parent.versions else [*old.versions]
         )
         self.heirs.setdefault(old, []).append(new)
-        if heir.key is not None:
+        if heir.key is not None and not step.shard.zones:
             self._shares[new] = replace(step.shard, exchanges=(Exchange(heir.key),))
         return new, envelope
 
@@ -114,8 +115,14 @@ class Inheritance:
         for old, new in self._pairs():
             assert new.next is not None
             last, share = old.checkpoint or Checkpoint({}, {}, {}), self._shares.get(new)
+            if new.shard and new.shard.zones:  # an absent supplier must return to its state
+                for name in map(supplier_in, last.inputs):
+                    supplier_zones.assign(self.context, new.root, name, new.shard.zones[0])
             state = {n: each for n, each in last.state.items() if share is None or share.takes(n)}
-            new.recovery.start = Checkpoint(state, dict(last.inputs), dict(last.outputs))
+            state = {name: each for name, each in state.items() if new.serves(name)}
+            own = [name for name in last.inputs | last.outputs if new.serves(name)]
+            offsets = of_suppliers(last.inputs, own), of_suppliers(last.outputs, own)
+            new.recovery.start = Checkpoint(state, *offsets)
             if state and share is not None and share.exchanges[0].key:
                 new.next.inherits = share
             elif new.next.envelope == old.envelope:

@@ -42,7 +42,14 @@ from activebroker.directory.recovery.teardown import Teardown
 from activebroker.directory.relays.routed_channels import Routing
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.steps import Attempt, Change
-from activebroker.directory.streams import bookmarks, gaps, inferred_gaps, newcomers, stream_records
+from activebroker.directory.streams import (
+    bookmarks,
+    gaps,
+    inferred_gaps,
+    newcomers,
+    stream_records,
+    supplier_zones,
+)
 from activebroker.directory.streams.announcements import announce, excuse
 from activebroker.directory.streams.lost_subscriptions import already_had
 from activebroker.directory.streams.reopenings import check_is_latest
@@ -64,6 +71,7 @@ from activebroker.directory.topology.rights import restricted, right_of
 from activebroker.directory.topology.roles import Sequencer, Sink
 from activebroker.directory.topology.type_versions import add_version, widest
 from activebroker.directory.wiring.wiring import Wiring
+from activebroker.filters.event_time.placeholders import SOURCE, stands_for
 from activebroker.protocol.devices import ForgetDevice, is_small
 from activebroker.protocol.orders import CloseOutlet, OpenOutlet, ReportLog
 from activebroker.protocol.requests import (
@@ -242,6 +250,7 @@ class Channels:
         except ActiveBrokerError:
             self._context.ask(body.node, CloseOutlet(outlet.id, finished=False))  # it may open late
             raise
+        supplier_zones.supplier_opened(self._context, channel, body.supplier, body.node)
         self._graph.add_outlet(channel, outlet)
         devices.opened(self._context, channel, body, stream)
         outlet.longest = gaps.longest_before(self._graph, channel, outlet)
@@ -260,7 +269,10 @@ class Channels:
                 self._context.recorder.returned(channel, body.supplier)
             yield from epochs.supplier_returned(self._context, channel, body, stream)
             fed = {each: reaches(channel, outlet, each) for each in self._graph.children(channel)}
-            excuse(self._context, [each for each in fed if not fed[each]], [body.supplier])
+            # The shard of a zone without a partition must not wait for the source either.
+            sources = (name + SOURCE for name in channel.sources if body.source)
+            unsent = [body.supplier, *(e for e in sources if stands_for(e, body.supplier))]
+            excuse(self._context, [each for each in fed if not fed[each]], unsent)
             opened = {body.supplier: outlet.announced_stream}
             yield from announce(self._context, [e for e in fed if fed[e]], opened)
             yield from self._placement.connect(channel)

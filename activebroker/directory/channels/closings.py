@@ -19,6 +19,7 @@ from typing import cast
 from msgspec import structs
 
 from activebroker.core.errors import ActiveBrokerError, Cause, Closed, DeadlineExceeded
+from activebroker.core.names import first_half
 from activebroker.core.timeouts import CLOSING_GRACE, CLOSING_STALL_TIMEOUT
 from activebroker.directory.connectors import source_holds
 from activebroker.directory.connectors.sources import Sources
@@ -73,7 +74,9 @@ class Closings:
 
     def request(self, body: CloseChannel, done: Done, caller: str) -> None:
         top = self._graph.channels.get(body.name)
-        if shards := [each for each in self._graph.shards(body.name) if not each.closed]:
+        # A window whose first half is in each zone ends with that half.
+        halves = [e for e in self._graph.shards(first_half(body.name)) if e.shard and e.shard.zones]
+        if shards := [each for each in self._graph.shards(body.name) or halves if not each.closed]:
             self._close_shards(shards, body, done, caller)
             return
 

@@ -23,6 +23,7 @@ from activebroker.core.errors import (
     suggestion,
 )
 from activebroker.core.limits import MAX_KEY_GROUPS
+from activebroker.core.names import PARTIAL
 from activebroker.core.timeouts import RESTORED_BROKER_TIMEOUT
 from activebroker.directory.channels.log_relocation import relocate
 from activebroker.directory.connectors.sources import Sources
@@ -71,6 +72,7 @@ from activebroker.directory.topology.redeployment import (
 )
 from activebroker.directory.topology.rights import check_right, right_of
 from activebroker.directory.topology.roles import Keeper, Log, Sink
+from activebroker.directory.topology.zones import check_parent
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.events import ANY, describe
 from activebroker.protocol.gaps import GapRecord
@@ -325,6 +327,7 @@ class Derivations:
                 f"channel.log(path, at=...).{suggestion('', brokers(self._members))}"
             )
         check_place(body.envelope, parent, body.at)
+        check_parent(body.shard, parent)
         if body.partial is not None:
             check_place(body.partial, parent, SUPPLIER)
         if body.partitioning is not None:
@@ -332,6 +335,13 @@ class Derivations:
 
     def _close_orphan(self, known: Channel, body: Derive, right: str) -> Change[None]:
         """Free the name of a channel without owner and consumers. Raises NameTaken for others."""
+        shard = known.shard if isinstance(known, Derived) else None
+        # The shard of a zone is taken by its union, and that by the merging half of a window.
+        for name in (
+            (shard.whole.removesuffix(f".{PARTIAL}"), shard.whole) if shard and shard.zones else ()
+        ):
+            if (below := self._graph.channels.get(name)) is not None and not below.closed:
+                yield from self._close_orphan(below, body, right)
         self._check_orphan(known, body, right)
         yield from self._teardown.close(known)
 

@@ -110,7 +110,7 @@ def absent(context: DirectoryContext, channel: Derived) -> list[str]:
         top = top.parent
     began = root.subscribers.get(top.name, {})
     running = devices_at(root, (context.members.get(e.node) for e in channel.stages.values()))
-    away = (name for name in root.devices if name not in running)
+    away = (name for name in root.devices if name not in running and top.serves(name))
     return [n for n in away if _is_continued(root, n, began)]
 
 

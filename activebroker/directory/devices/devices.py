@@ -32,6 +32,7 @@ from activebroker.directory.topology.names import channel_named
 from activebroker.directory.topology.offers import reaches
 from activebroker.directory.topology.spools import holders, is_at_suppliers
 from activebroker.directory.topology.streams import absent_devices
+from activebroker.directory.topology.zones import zone_of
 from activebroker.matching.offers import NOTHING
 from activebroker.protocol.devices import (
     Device,
@@ -144,6 +145,7 @@ def opened(context: DirectoryContext, root: Root, body: OpenSupplier, stream: in
     if body.spool or body.offer or body.supplier in root.retired:
         about = body.node, context.time, body.backlog, body.dropped, body.offer
         record, last = Device(body.spool, stream, *about, True), root.devices.get(body.supplier)
+        record = replace(record, zone=zone_of(context.members, body.node) or UNSET)
         if last is not None and last.stream == stream:
             record = replace(record, first_stream=last.first_stream)
         elif last is not None and last.spool == body.spool:
@@ -291,7 +293,8 @@ def _excludes_subscriber(context: DirectoryContext, root: Root, supplier: str) -
     if (outlet := root.outlet(supplier)) is None or not outlet.offer:
         return False
     subscribers: list[PlacedInlet | Derived] = [e for e in root.inlets.values() if e.makes is None]
-    subscribers += (e for e in context.graph.children(root) if not (e.closed or e.unfed))
+    children = (each for each in context.graph.children(root) if each.serves(supplier))
+    subscribers += (each for each in children if not (each.closed or each.unfed))
     return not all(reaches(root, outlet, each) for each in subscribers)
 
 

@@ -31,6 +31,7 @@ from activebroker.directory.records.format import (
     STRETCHES,
     SUBSCRIBER,
     UNSAVED,
+    ZONE,
     Declaration,
     Derivation,
     Lack,
@@ -90,6 +91,8 @@ def restore(context: DirectoryContext) -> dict[Channel, list[int]]:
             channel.returned = {who: era for era, who in sorted(eras)}
             ends = ((decode(v, type=tuple[int, int]), k) for k, v in records.of(END, name).items())
             channel.ends = {who: end for end, who in sorted(ends)}
+            zones = records.of(ZONE, name).items()
+            channel.supplier_zones = {who: decode(zone, type=str) for who, zone in zones}
         else:
             channel = _derived(context, name, declaration, declaration.derivation, name in branches)
         if declaration.versions is None and isinstance(channel, Derived):

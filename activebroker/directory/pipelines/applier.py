@@ -70,6 +70,7 @@ from activebroker.directory.topology.names import (
 )
 from activebroker.directory.topology.parts import CONSUMER, FIXED_PLACES, SUPPLIER
 from activebroker.directory.topology.roles import Keeper, Log, Sink
+from activebroker.directory.topology.zones import brokers_by_zone, check_parent
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.protocol.orders import Deploy, Undeploy
 from activebroker.protocol.pipelines import READERS, PipelineInfo, Revision, Step
@@ -149,7 +150,9 @@ class Applier:
             is_dormant = any(map(self.upgrades.is_dormant, channel.steps))
             is_dormant |= bool(steps_ahead(channel))  # so its code is requested again
             found[channel.name] = replace(found[channel.name], dormant=is_dormant)
-        return PipelineInfo(summaries, last, asked, found, used_brokers(history, found.values()))
+        used = used_brokers(history, found.values())
+        zones = brokers_by_zone(self.context.members, self.context.me)
+        return PipelineInfo(summaries, last, asked, found, used, zones)
 
     def apply(self, body: ApplyPipeline) -> Change[None]:
         """Apply the next revision of a pipeline. A repeated request is recognised by its token.
@@ -321,7 +324,7 @@ class Applier:
         coming = {step.name for step in added}
         for step in added:
             for parent in set(step.parents) - coming:
-                channel_named(graph, parent)
+                check_parent(step.shard, channel_named(graph, parent))
             readers = (e for e in graph.readers(step.name) if e not in removed)
             if not self._derived([step.name]) and any(e.whole.name not in own for e in readers):
                 check_name(graph, step.name)

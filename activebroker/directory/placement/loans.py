@@ -151,6 +151,8 @@ def _offered(
     """The filters that a device may run, by id. `type` is the version that its events have."""
     found: dict[str, Derived] = {}
     for child in context.graph.children(root):
+        if supplier and not child.serves(supplier):
+            continue
         if len(found) < MOST_LOANS and _has_program(child) and not _obstacle(child):
             is_recalled = context.now < child.placement.recalled.get(supplier, -math.inf)
             own = None if is_recalled else child.envelope.input
@@ -169,7 +171,8 @@ def _obstacle(channel: Derived) -> str:
     onward, definition = channel.onward, channel.definition
     if channel.parent is not channel.root or type(channel) is not Derived:
         return "Only the first filter below the devices' channel runs at them."
-    if channel.root.routing != DIRECT or definition.replay or definition.gated or channel.shard:
+    is_hashed = channel.shard and not channel.shard.zones
+    if channel.root.routing != DIRECT or definition.replay or definition.gated or is_hashed:
         return "Its events do not come straight from the devices, from its start on."
     if onward.paced or onward.json != EVERYTHING.json:
         return "The devices apply its subscribers' predicates instead."

@@ -16,6 +16,7 @@ from activebroker.directory.plans.plan import Plan, Step, install
 from activebroker.directory.pushdown.demand import demand
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.steps import Change
+from activebroker.directory.streams import supplier_zones
 from activebroker.directory.streams.announcements import announce_first
 from activebroker.directory.topology.channels import Derived
 from activebroker.directory.topology.parts import SPARK, SUPPLIER
@@ -84,6 +85,8 @@ def add_step(context: DirectoryContext, step: Step) -> Derived:
     channel.stay.generation = context.graph.stream(context.graph.last_id)
     if not channel.hidden:
         share_versions(channel, channel.parent)
+    if channel.shard and channel.shard.zones and channel.parent is channel.root:
+        supplier_zones.shard_added(context, channel)
     channel.onward = demand(channel)
     channel.parent.forget_filter(step.name)
     return channel

@@ -385,6 +385,8 @@ def _repeated(channel: Channel) -> Offsets:
 
 def stream_names(channel: Channel, root: Root, supplier: str) -> list[str]:
     """The names of a supplier's stream in a channel that predicates pass."""
+    if not channel.serves(supplier):
+        return []
     names = [name for each in _united(channel.root) for name in stream_names(each, root, supplier)]
     return [_prefix(channel) + name for name in ([supplier] if channel.root is root else names)]
 

@@ -46,6 +46,7 @@ EXPECTED_SINKS = "expected sinks"  # of no channel: an `Expectation`, by broker
 GAPS = "gaps"  # all `GapRecord`s of a channel
 ANSWER = "answer"  # a `SpoolAnswer` to a filter, by supplier
 DEVICE = "device"  # a `Device`, by supplier
+ZONE = "zone"  # by supplier; see `streams/supplier_zones.py`
 STRETCHES, LOADED = "stretches", "loaded"  # of a filter that reads tables
 RESTORED = "restored"  # of no channel: `Root.restore_era`, or 0 before the first start
 REUSED = "reused"  # of a log that the backup lacks: a `Reused`

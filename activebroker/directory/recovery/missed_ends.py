@@ -100,7 +100,7 @@ def _names(channel: Derived, root: str, supplier: str) -> Iterator[str]:
     """The names of a supplier's stream in a filter's input."""
     for source in channel.sources:
         if isinstance(source, Root):
-            yield from [supplier] if source.name == root else ()
+            yield from [supplier] if source.name == root and channel.serves(supplier) else ()
         elif source.passes_ends:
             above = _names(source.entry, root, supplier)
             yield from (source.prefix + name for name in above if source.passes_on(name))

@@ -125,7 +125,8 @@ def forget(context: DirectoryContext, channel: Derived) -> None:
 
 
 def _record(context: DirectoryContext, channel: Derived, root: Root, outlet: PlacedOutlet) -> None:
-    if channel.parent is root and not reaches(root, outlet, channel):
+    is_unreached = channel.parent is root and not reaches(root, outlet, channel)
+    if is_unreached or not channel.serves(outlet.supplier or ""):
         return
     member, key = context.members.get(outlet.node), _key(root, outlet)
     process = outlet.node, 0 if member is None else member.incarnation, context.graph.era

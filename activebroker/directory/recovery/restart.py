@@ -108,7 +108,7 @@ class Restart:
         The order is: the nodes of the steps that run beside it; the broker where it was to be; the
         other brokers, the least loaded first and the directory's last; the process that derived it;
         and its consumers. Unrelated brokers of sites, and nodes that are leaving, come after all
-        these.
+        these. The shard of a zone tries the brokers of that zone first.
 
         The nodes in `avoid` are left out. If its host has `died`, perhaps by the filter, so are the
         nodes where its crash would end the directory, except the one that has derived it. A
@@ -157,11 +157,15 @@ class Restart:
         found = [name for name in places if name in self._members and name not in avoid]
         found = [name for name in found if not self._members[name].is_guest]
         found = [name for name in found if name in load or not (pool or self._members[name].pool)]
+        last: list[str] = []
         if died and pool is None:
             last = [made.owner] if is_vital(made.owner) else []
             found = [e for e in found if not self._context.is_fragile(e) and e not in last] + last
         near = made.at, made.owner, *consumers, *beside
         found.sort(key=lambda name: bool(self._members[name].site) and name not in near)
+        if isinstance(made, Derived) and made.shard and (zone := made.shard.zone) is not None:
+            own = {each.name for each in hosts if each.zone == zone and each.name not in last}
+            found.sort(key=lambda name: name not in own)
         found.sort(key=self._context.leaving.__contains__)
         if suspect:
             found = [e for e in found if self.is_spare(e) and not (e == made.owner and is_vital(e))]

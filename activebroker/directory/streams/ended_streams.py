@@ -86,6 +86,7 @@ from activebroker.directory.records.format import (
 )
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.steps import Attempt, Calls, Change, Together, in_groups
+from activebroker.directory.streams import supplier_zones
 from activebroker.directory.topology.channels import Channel, Derived, PlacedInlet, Relay, Root
 from activebroker.protocol.bookmarks import SupplierEnded
 from activebroker.protocol.ended_streams import (
@@ -290,6 +291,11 @@ def _forget_input(context: DirectoryContext, step: Derived, streams: Streams) ->
     inputs = {prefix + name: each for prefix in prefixes for name, each in done.items()}
     _drop_input(context, step, inputs)
     _remove(context, step, INPUT, inputs)
+    if step.root.supplier_zones and step in (
+        shards := supplier_zones.shards_of(context, step.root)
+    ):
+        pending = {name for shard in shards for name in _pending(context, shard, INPUT)}
+        supplier_zones.forget(context, step.root, {n: done[n] for n in done if n not in pending})
     if not (step.stores_input or step.own_stream):
         _add(context, step, OUTPUT, {step.prefix + name: each for name, each in done.items()})
 

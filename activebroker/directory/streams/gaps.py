@@ -41,7 +41,7 @@ def report(
 ) -> None:
     """Store a gap with the other changes of this input, and report it to the channel's owner and
     to the subscriptions at and below the channel, or `only` to one. See `GapRecord`."""
-    if last is not None and last < first:
+    if (last is not None and last < first) or (supplier and not channel.serves(supplier)):
         return
     channel, consumer = channel.public, "" if only is None else only.node
     gap = GapRecord(

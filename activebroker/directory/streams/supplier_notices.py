@@ -70,7 +70,7 @@ def notices_for(context: DirectoryContext, root: Root, outlet: PlacedOutlet, aga
     calls: Calls = []
     for step in context.graph.below(root) if context.records.durable else ():
         why = trouble_of(step)
-        concerned = why or (again and not step.recovers)
+        concerned = (why or (again and not step.recovers)) and step.serves(outlet.supplier or "")
         if concerned and root in upstream(step) and is_promised(context, step):
             step.recovery.trouble = why
             calls.append((outlet.node, _notice(outlet, step, why)))
@@ -192,7 +192,8 @@ def _log_ended(
 
 def _outlets(channel: Derived) -> list[PlacedOutlet]:
     roots = upstream(channel)
-    return [each for root in roots for each in (*root.outlets.values(), *root.left.values())]
+    outlets = (each for root in roots for each in (*root.outlets.values(), *root.left.values()))
+    return [each for each in outlets if channel.serves(each.supplier or "")]
 
 
 def _to_each(outlets: Iterable[PlacedOutlet], notice: ClosingNotice) -> Calls:

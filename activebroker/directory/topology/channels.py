@@ -13,6 +13,7 @@ from typing import ClassVar
 
 from activebroker.core.errors import Cause
 from activebroker.core.limits import MAX_FORMER_MEMBERS
+from activebroker.core.streams import supplier_in
 from activebroker.directory.topology.dead_letter_ledger import Remains
 from activebroker.directory.topology.derivation import (
     Definition,
@@ -36,6 +37,7 @@ from activebroker.directory.topology.recovery_records import NoCheckpoint
 from activebroker.directory.topology.routes import Routes
 from activebroker.directory.topology.shared_objects import Home
 from activebroker.events import TypeDescription
+from activebroker.filters.event_time.placeholders import is_placeholder
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.chunk import COUNTED
 from activebroker.matching.interest import interest_of
@@ -187,6 +189,11 @@ class _Channel(RoleTraits):
         empty if none."""
         return right
 
+    def serves(self, stream: str) -> bool:
+        """Whether a supplier's stream comes this way. Only the shard of a zone gets some streams
+        and not others."""
+        return True
+
     def outlet(self, supplier: str) -> PlacedOutlet | None:
         """The outlet of a supplier, in the supplier's own process."""
         return self.outlets.get(self.outlet_ids[supplier]) if supplier in self.outlet_ids else None
@@ -246,6 +253,7 @@ class Root(_Channel):
     last_streams: dict[str, int] = field(default_factory=dict)  # of partitions of readers that left
     devices: dict[str, Device] = field(default_factory=dict)  # by supplier, open or absent
     retired: dict[str, Device] = field(default_factory=dict)  # see `devices/devices.py`
+    supplier_zones: dict[str, str] = field(default_factory=dict)  # see `streams/supplier_zones.py`
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct
@@ -430,9 +438,14 @@ class Derived(_Channel, Staged):
         filters."""
         return "" if self.envelope.alignment is None else self.envelope.alignment.stream
 
+    def serves(self, stream: str) -> bool:
+        if (shard := self.shard) is None or not shard.zones or is_placeholder(stream):
+            return True
+        return shard.serves(self.root.supplier_zones.get(supplier_in(stream)))
+
     def passes_on(self, stream: str) -> bool:
         """Whether events of this input stream may appear in the filter's output."""
-        if self.shard is not None and not self.shard.takes(stream):
+        if self.shard is not None and not (self.shard.takes(stream) and self.serves(stream)):
             return False
         return not stream.startswith(tuple(map(branch_prefix, self.envelope.absorbed)))
 

@@ -343,7 +343,7 @@ class Graph:
         """
         relays = self.relays_of(channel)
         handed_over = {relay.own.id: None for relay in relays}
-        return [
+        outlets = [
             *channel.left.values(),
             *(each for each in channel.outlets.values() if each.id in handed_over),
             *(
@@ -354,6 +354,8 @@ class Graph:
                 for outlet in hop.outlets.values()
             ),
         ]
+        step = self.channels.get(subscriber, channel)
+        return [each for each in outlets if not each.supplier or step.serves(each.supplier)]
 
     def feeding_inlets(self, made: Made) -> list[PlacedInlet]:
         """The inlets of the stages of a channel, or of a relay."""

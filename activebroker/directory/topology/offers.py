@@ -1,4 +1,4 @@
-"""Decides which subscribers a supplier needs flows to, given its offer.
+"""Decides which subscribers a supplier needs flows to, given its offer and its zone.
 
 Only a subscriber's own predicate counts, not the predicates downstream of it. The answer therefore
 changes only with a filter's envelope, and `placement/offers.py` connects suppliers before such a
@@ -16,12 +16,14 @@ from activebroker.shipping.envelopes.signed_envelope import Envelope
 
 def reaches(channel: Channel, outlet: PlacedOutlet, subscriber: PlacedInlet | Derived) -> bool:
     """Whether an outlet of a channel has, or is to have, a flow to a subscriber."""
+    made = subscriber if isinstance(subscriber, Derived) else subscriber.makes
+    if isinstance(made, Derived) and outlet.supplier and not made.serves(outlet.supplier):
+        return False
     if not outlet.offer or key_of(subscriber) in outlet.admitted:
         return True
-    if isinstance(subscriber, Derived):
-        return concerns(outlet.offer, subscriber)
-    if isinstance(subscriber.makes, Derived):
-        return concerns(outlet.offer, subscriber.makes)
+    if isinstance(made, Derived):
+        return concerns(outlet.offer, made)
+    assert isinstance(subscriber, PlacedInlet)
     return subscriber.relays or overlaps(outlet.offer, subscriber.interest, channel.types)
 
 

@@ -79,6 +79,8 @@ def _is_by_supplier(channel: Channel) -> bool:
     stream."""
     if not isinstance(channel, Derived) or (shard := channel.shard) is None:
         return False
+    if shard.zones:
+        return True
     return not shard.exchanges[0].key if shard.exchanges else _is_by_supplier(channel.parent)
 
 

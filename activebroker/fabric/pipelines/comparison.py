@@ -19,7 +19,12 @@ from activebroker.core.names import fitted, is_partial
 from activebroker.events import EventType, TypeDescription, describe, schema_of
 from activebroker.events.versions import holds_all
 from activebroker.fabric.pipelines.changes import Action, Changes, StepChange
-from activebroker.fabric.pipelines.predecessors import layouts_of, shard_count_of, whole_name
+from activebroker.fabric.pipelines.predecessors import (
+    layouts_of,
+    shard_count_of,
+    shards_in,
+    whole_name,
+)
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.fabric.pipelines.replacement import (
     OTHER_URL,
@@ -143,7 +148,7 @@ class Comparison:
         if obstacle := next((e.obstacle for e in (found, *olds) if e and e.obstacle), ""):
             name = step.name if found else whole_name(step)
             raise NameTaken(f"{name!r} exists already, and {obstacle}: choose another name.")
-        if olds and shard_count_of(olds[0].step) != shard_count_of(step):
+        if olds and shards_in(olds[0].step) != shards_in(step):
             step = self._regroup(recorded, olds)
         elif step.gathers and step.name in self._regrouped:
             self._replaced.append(step.name)
@@ -169,7 +174,7 @@ class Comparison:
             assert step.shard is not None
             found = self._running[heir.predecessor]
             old = replace(found.step, name=step.name, at=step.at, pool=step.pool)
-            old = replace(old, shard=old.shard or step.shard)
+            old = replace(old, shard=step.shard if step.shard.zones else old.shard or step.shard)
             old = old if step.shard.exchanges else replace(old, parents=step.parents)
             self._running[step.name] = replace(found, step=old)
             return self._continue(recorded, old)
@@ -572,6 +577,8 @@ def _places(step: Step) -> str:
 
 def _shards(step: Step) -> str:
     assert step.shard is not None
+    if zones := step.shard.zones:
+        return f"the zones {', '.join(map(repr, zones))}"
     keys = (", ".join(each.key) or "supplier" for each in step.shard.exchanges)
     return f"{step.shard.count} shards " + next((f"by {e}" for e in keys), "like its parent")
 

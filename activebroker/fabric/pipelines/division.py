@@ -5,6 +5,7 @@ Each step becomes one of these:
 - shards, if no step below needs the whole order. They divide their parent's events by key or by
   supplier, or each *follows* one shard of the parent;
 - for a window with `partial=True`, shards by supplier and a step that merges their results;
+- a shard for each zone, if it is `in_zones` (`zone_layout.py`);
 - key groups between a partitioner and a merger, which keep the whole order;
 - a step at one place.
 
@@ -35,7 +36,8 @@ from activebroker.fabric.pipelines.shard_keys import (
     why_unsharded,
 )
 from activebroker.fabric.pipelines.sibling_obstacles import makes_siblings, sibling_obstacles
-from activebroker.fabric.requests.derivation import Wanted, pack_steps
+from activebroker.fabric.pipelines.zone_layout import ZoneLayout
+from activebroker.fabric.requests.derivation import pack_union
 from activebroker.fabric.requests.division import (
     can_hash,
     key_of,
@@ -45,7 +47,6 @@ from activebroker.fabric.requests.division import (
     why_undivided,
 )
 from activebroker.fabric.requests.partitioning import KEY_GROUPS
-from activebroker.filters.filter import Union
 from activebroker.filters.transforms.map import Map
 from activebroker.io.source import DivisibleSource
 from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, Heir, PipelineInfo, Step
@@ -86,8 +87,7 @@ def _same_pool(new: PoolSpec, old: PoolSpec | None) -> PoolSpec:
 
 def union_of(step: Step, shards: list[str], output: EventType, key: bytes) -> Recorded:
     """The channel that has a divided step's name."""
-    parents = [(each, output) for each in shards]
-    packed = pack_steps(Union, parents, Wanted(ANYWHERE, step.name, None), key)
+    packed = pack_union(shards, output, key)
     union = Step(step.name, "filter", tuple(shards), packed.envelope.output, named=step.named)
     union = replace(union, envelope=packed.envelope, branches=packed.branches, gathers=True)
     return Recorded(union, packed, (output,) * len(shards))
@@ -118,7 +118,6 @@ class Division:
         unsuited: Mapping[str, str],
     ) -> None:
         self.steps: list[Recorded] = []
-        self.heirs: dict[str, Heir] = {}
         self._predecessors = Predecessors(recorded, info)
         self._dividing: set[str] = set()  # the steps whose new shards are heirs
         self._divisible: set[str] = set()  # steps that have shards, unless one below prevents it
@@ -133,6 +132,8 @@ class Division:
         for each in recorded:
             for parent in each.step.parents if each.step.kind != "source" else ():
                 self._children[parent].append(each)
+        self._zones = ZoneLayout(recorded, self._children, self._predecessors, info)
+        self.heirs: dict[str, Heir] = self._zones.heirs
         self._shards: dict[str, tuple[Shard, Key]] = {}  # with the key of their output
         sources = {e.step.name: self._source(e) for e in recorded if e.step.kind == "source"}
         roots = {(e.step.parents[0], _is_divided(e.step)) for e in sources.values()}
@@ -193,6 +194,8 @@ class Division:
 
     def _lay(self, recorded: Recorded) -> list[Recorded]:
         step = recorded.step
+        if recorded.in_zones:
+            return self._in_zones(recorded)
         if step.name in self._unsuited and step.envelope and step.envelope.in_step:
             recorded = _with(recorded, envelope=counting(step.envelope, self._key))
         if step.partial is not None and (halves := self._in_halves(recorded)):
@@ -278,6 +281,8 @@ class Division:
         name, key = first.whole, first.exchanges[0].key
         output = recorded.packed and key_below(recorded, key, is_first=True)
         had, followers, why = self._predecessors.count(name), list[Recorded](), ""
+        if (running := self._running_shard(name)) and running.zones:
+            had = 0  # it begins anew, since its states are divided by zone
         for other, can_follow in self._below(name, output or key):
             if can_follow and (had == 1 or not self._is_whole(other)):
                 followers.append(other)
@@ -422,6 +427,22 @@ class Division:
         own = self._places_of(second)
         merging = self._lay(second) if own is None else [_at(second, own)]
         return [*self._in_shards(first, shard, places), *merging]
+
+    def _in_zones(self, recorded: Recorded) -> list[Recorded]:
+        """A shard for each zone, their union, and the merging half of a window."""
+        central = replace_recorded(recorded, in_zones=False)
+        first, second = apart(central) if recorded.step.partial else (recorded, None)
+        shards = self._zones.shards_of(first, recorded.step.name)
+        if isinstance(shards, str):
+            why = f"it does not run in each zone, since {shards}"
+            return [_with(each, serial=why) for each in self._lay(central)]
+        assert first.packed is not None
+        names = [each.step.name for each in shards]
+        union = union_of(first.step, names, first.packed.output, self._key)
+        shards.append(union if self._place is None else _at(union, self._place))
+        if second is not None:
+            shards += self._lay(second) if self._place is None else [_at(second, self._place)]
+        return shards
 
     # --- the whole order ----------------------------------------------------------------------
 

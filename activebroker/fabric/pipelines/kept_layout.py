@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import PayloadRefused
 from activebroker.fabric.pipelines.division import as_written, union_of
-from activebroker.fabric.pipelines.predecessors import layouts_of, shard_count_of, whole_name
+from activebroker.fabric.pipelines.predecessors import layouts_of, shards_in, whole_name
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.fabric.pipelines.shard_keys import exchanges_of, key_below, why_unsharded
 from activebroker.fabric.requests.derivation import Packed
@@ -37,6 +37,7 @@ class _KeptLayout:
 
     def __init__(self, earlier: list[Step], info: PipelineInfo, key: bytes) -> None:
         self.steps: list[Recorded] = []
+        self._earlier = earlier
         self._key, self._keys = key, dict[str, Key]()  # of the output of the divided steps
         self._present = {step.name: step for step in (info.last.steps if info.last else ())}
         running = (each for name, each in info.running.items() if name in self._present)
@@ -48,7 +49,7 @@ class _KeptLayout:
         self._divided = {
             name: shards[name]
             for name, step in written.items()
-            if name in shards and shard_count_of(shards[name][0]) > shard_count_of(step)
+            if name in shards and shards_in(shards[name][0]) > shards_in(step)
         }
         if not self._divided:
             raise _Unfit
@@ -77,7 +78,8 @@ class _KeptLayout:
         first = shards[0].shard
         assert first is not None and step.envelope is not None
         above = None if first.exchanges else self._divided.get(step.parents[0])
-        is_fed_alike = above is not None or first.exchanges
+        is_below_root = all(whole_name(each) != step.parents[0] for each in self._earlier)
+        is_fed_alike = above is not None or first.exchanges or (first.zones and is_below_root)
         if (
             step.kind != shards[0].kind
             or step.partitioning
@@ -98,7 +100,7 @@ class _KeptLayout:
                 if isinstance(found, str) or found[0].key != exchanges[0].key:
                     raise _Unfit
                 exchanges = found
-            key = exchanges[0].key if exchanges else self._keys[step.parents[0]]
+            key = exchanges[0].key if exchanges else self._keys.get(step.parents[0], ())
             if (below := key_below(recorded, key, is_first=bool(exchanges))) is None:
                 raise _Unfit
             self._keys[step.name] = below

@@ -21,6 +21,11 @@ def shard_count_of(step: Step) -> int:
     return 1 if step.shard is None else step.shard.count
 
 
+def shards_in(step: Step) -> int:
+    """The number of a step's shards; 0 if it is undivided. In one zone, a step has one shard."""
+    return 0 if step.shard is None else step.shard.count
+
+
 def layouts_of(running: Iterable[Running]) -> dict[str, list[Running]]:
     """By the names that users know: a step's shards in their order, or the undivided step."""
     found = defaultdict[str, list[Running]](list)
@@ -69,7 +74,7 @@ class Predecessors:
                 return "runs at its suppliers: move it to a broker, and apply again"
             if found.dormant:
                 return "is stopped: apply again once it runs"
-            if old.shard and bool(old.shard.exchanges) != is_top:
+            if old.shard and not old.shard.zones and bool(old.shard.exchanges) != is_top:
                 return "has shards that are fed in another way"
             if parent is not None and parent.stands_in and not is_top:
                 return "is below a stand-in for a removed step"

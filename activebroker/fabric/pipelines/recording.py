@@ -26,12 +26,14 @@ from activebroker.events import JSON, EventType, Json, describe, type_of
 from activebroker.fabric import connectors
 from activebroker.fabric.actor_place import pool_for
 from activebroker.fabric.channel import Channel
+from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.letter_sinks import feed_name, lacks_fields, source_spec
 from activebroker.fabric.loaded_table import SourcedTable, load_table
 from activebroker.fabric.pipelines.tables import makes_same_rows
 from activebroker.fabric.requests.derivation import Packed, Wanted, pack_steps
 from activebroker.fabric.requests.division import in_groups, is_several, places_of
 from activebroker.fabric.requests.since import Since, starts
+from activebroker.fabric.requests.zones import check_in_zones
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.stream_join import derive_from, for_parents
 from activebroker.fabric.table_handle import Key, TableHandle
@@ -88,6 +90,7 @@ class Recorded:
     wanted: Wanted | None = None
     pack: Callable[..., Packed] | None = None  # its filter, for other parents
     places: Readers | None = None  # among which a source or a sink has asked to be divided
+    in_zones: bool = False  # it runs at `EachZone`, or its first half does
 
     @property
     def on_spark(self) -> bool:
@@ -347,12 +350,15 @@ class RecordedChannel(Channel):
             starts(wanted.since),
             pool=pool,
         )
+        if in_zones := isinstance(wanted.at, EachZone):
+            check_in_zones(packed, wanted)
         recorder.recording.backfill = wanted.backfill or recorder.recording.backfill
         warn_of_unsaved_state(packed.filter, packed.envelope)
         inputs = tuple(recorder.channel(each).type for each in parents)
         pack = partial(pack_steps, wanted=wanted, key=recorder.signing_key)
         channel = recorder.add_channel(
-            Recorded(step, packed, inputs, wanted=wanted, pack=pack), packed.output
+            Recorded(step, packed, inputs, wanted=wanted, pack=pack, in_zones=in_zones),
+            packed.output,
         )
         channel.extraction = packed.extraction
         return channel

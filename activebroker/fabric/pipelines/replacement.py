@@ -67,7 +67,7 @@ def why_regrouped(before: int, after: int, serial: str) -> str:
 
 
 def _keys(step: Step) -> object:
-    return step.shard and [each.key for each in step.shard.exchanges]
+    return step.shard and (step.shard.zones, [each.key for each in step.shard.exchanges])
 
 
 def _other_parents(running: Running, new: Step) -> str:

@@ -8,13 +8,16 @@ from typing import NamedTuple
 from activebroker.directory.topology.parts import CONSUMER, SUPPLIER
 from activebroker.events import EventType
 from activebroker.fabric.actor_place import RAY, ActorPlace, pool_for
+from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.requests.since import Since, starts
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.filters.correlation import Correlation
 from activebroker.filters.event_time.operator import Operator
+from activebroker.filters.filter import Union
 from activebroker.filters.tables.table import joined_tables
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.specs import Partitioning
+from activebroker.runners.partitioned.shard import Shard
 from activebroker.shipping.analysis.predicates import analyse_next
 from activebroker.shipping.analysis.projection import as_sent
 from activebroker.shipping.analysis.unsaved_state import warn_of_unsaved_state
@@ -30,7 +33,7 @@ from predicate_extract import Extraction
 class Wanted(NamedTuple):
     """The arguments of `derive` beside the filter."""
 
-    at: str | SparkPlace | ActorPlace
+    at: str | SparkPlace | ActorPlace | EachZone
     name: str | None
     lease: float | None
     since: Mapping[str, Since | None] = {}  # by parent
@@ -83,6 +86,13 @@ def pack_steps(
     return Packed(filter, envelope, input, spec.output_type(input), extraction)
 
 
+def pack_union(shards: Sequence[str], events: EventType, key: bytes) -> Packed:
+    """Pack the union of a step's shards, of which there may be only one."""
+    spec, parents = FilterSpec.of(Union), [(name, events) for name in shards]
+    envelope, output, branches = pack_join(spec, parents, key=key, named=True)
+    return Packed(Union, envelope, events, output, branches=branches)
+
+
 def halves_of(filter: object, events: EventType) -> tuple[Operator, Operator] | None:
     """The two filters of partial aggregation, if this one asks for that."""
     if not isinstance(filter, Operator):
@@ -91,10 +101,16 @@ def halves_of(filter: object, events: EventType) -> tuple[Operator, Operator] | 
 
 
 def request_channel(
-    membership: Membership, parent: str, packed: Packed, wanted: Wanted
+    membership: Membership,
+    parent: str,
+    packed: Packed,
+    wanted: Wanted,
+    shard: Shard | None = None,
+    gathers: bool = False,
 ) -> Described:
     """Derive a channel from `parent`, and from the other parents that have `branches`."""
     at, half = wanted.at, packed.partial
+    assert not isinstance(at, EachZone)
     since = starts(wanted.since, wanted.until, holds=wanted.backfill is not None)
     needs_all = isinstance(packed.filter, Operator) and packed.filter.shared and not packed.branches
     needs_all |= getattr(packed.filter, "__needs_all__", False) and not packed.branches
@@ -124,6 +140,8 @@ def request_channel(
                     partitioning=wanted.partitioning,
                     partial=None if half is None else half.envelope,
                     pool=pool,
+                    shard=shard,
+                    gathers=gathers,
                 )
             ),
         )

@@ -8,6 +8,7 @@ from activebroker.core.errors import InvalidOption, check_text
 from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.directory.topology.parts import FIXED_PLACES
 from activebroker.fabric.actor_place import ActorPlace, pool_for
+from activebroker.fabric.each_zone import EachZone
 from activebroker.protocol.specs import Partitioning
 from activebroker.spark_engine.jobs.place import SparkPlace
 
@@ -15,8 +16,8 @@ KEY_GROUPS = 12  # at least, by default: 1, 2, 3, 4 and 6 brokers get equal shar
 
 
 def partitioning_of(
-    at: str | SparkPlace | ActorPlace | Sequence[str], groups: int | None, ordered: bool
-) -> tuple[str | SparkPlace | ActorPlace, Partitioning | None]:
+    at: str | SparkPlace | ActorPlace | EachZone | Sequence[str], groups: int | None, ordered: bool
+) -> tuple[str | SparkPlace | ActorPlace | EachZone, Partitioning | None]:
     """The first place, and the partitioning if `at` is a list or has several actors.
     Raises InvalidOption."""
     pool = pool_for(at, "")

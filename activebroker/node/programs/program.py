@@ -24,6 +24,7 @@ from activebroker.core.errors import (
     UnknownPlace,
     Unreachable,
 )
+from activebroker.core.names import first_half
 from activebroker.core.timeouts import CHANNEL_RETURN_TIMEOUT
 from activebroker.matching import Interest
 from activebroker.node.effects import Legacy
@@ -201,6 +202,10 @@ class Program(Generic[S, P]):
             case Distribute(channel, supplier):
                 self._trees[channel, supplier] = replace(body, again=True)
             case CloseChannel(name):
+                wholes = name, first_half(name)
+                for part in list(self._derived.values()):
+                    if part.name and part.shard and part.shard.zones and part.shard.whole in wholes:
+                        self.answered(CloseChannel(part.name), None, None)
                 name = self._wholes.pop(name, name)
                 self._leave_unions(name)
                 for known in (self._opened, self._found, self._derived):

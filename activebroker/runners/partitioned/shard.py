@@ -44,6 +44,23 @@ class Shard(msgspec.Struct, frozen=True):
     count: Annotated[int, msgspec.Meta(ge=1, le=MAX_KEY_GROUPS)]
     exchanges: tuple[Exchange, ...] = ()  # none if its parent is a shard, of which it takes all
     expects: Key = ()  # then, the fields by which a sink checks that all are its own
+    # Of a step in each zone: the zone of each shard, the central one first. Such a shard has no
+    # exchanges, since the directory connects it only to its own suppliers.
+    zones: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        if self.zones and not self.number < self.count == len(set(self.zones)) == len(self.zones):
+            raise ValueError("a step in each zone has one shard for each of its zones")
+
+    @property
+    def zone(self) -> str | None:
+        """The zone whose suppliers it serves; None if its step is not in each zone."""
+        return self.zones[self.number] if self.zones else None
+
+    def serves(self, zone: str | None) -> bool:
+        """Whether the suppliers of a zone are this shard's. The first shard has those of the zones
+        without a shard."""
+        return self.number == (self.zones.index(zone) if zone in self.zones else 0)
 
     @property
     def name(self) -> str:

@@ -15,6 +15,7 @@ from activebroker.core.errors import Cause, FieldNotSent, NameTaken, UnknownChan
 from activebroker.core.names import first_half
 from activebroker.core.timeouts import CHANNEL_RETURN_TIMEOUT
 from activebroker.directory.topology.parts import CONSUMER, SUPPLIER
+from activebroker.directory.topology.zones import brokers_by_zone
 from activebroker.events import JSON, EventType, TypeDescription, TypeRegistry, load
 from activebroker.filters.event_time.settings import Watermark
 from activebroker.filters.shared import News, Replicas
@@ -93,6 +94,7 @@ class Chain:
         self._programs, self._users, self._world = programs, programs.users, programs.world
         self.changing: set[str] = set()
         self.half_upgraded: set[str] = set()
+        self._zones = brokers_by_zone({n: e.member for n, e in self._world.hosts.items()}, HUB)
         self._homes: dict[str, str] = {}  # the brokers of local logs
         self.codes: dict[str, code.Code] = {}
         for depth, link in enumerate(self.links):
@@ -166,6 +168,7 @@ class Chain:
 
         def suits(link: Link) -> bool:
             is_plain = (link.kind in REPEATABLE or link.siblings) and not link.groups
+            is_plain &= not link.in_zones
             return is_plain and code.packed(self.codes[link.kind]).envelope.is_repeatable
 
         return tuple(takewhile(suits, self.links[: self.job.live])) if self.job.readers else ()
@@ -191,6 +194,8 @@ class Chain:
             link = self.links[depth]
             if link.kind == "log":
                 yield from self.log(self.name_at(depth), link.kind, link.place)
+            elif link.in_zones and not link.partial:
+                yield from self._add_zones(link, depth, code.packed(self.codes[link.kind]).envelope)
             elif link.shards:
                 yield from self._derive_shards(link, depth)
             else:
@@ -225,7 +230,10 @@ class Chain:
             self._world.forwarded.setdefault(link.kind, [])
         if link.kind in ALIGNED and any(each.fails for each in self.links[:depth]):
             self._world.replayed.setdefault(link.kind, {})
-        if packed.first_half is not None and link.halves:
+        if packed.first_half is not None and link.in_zones:
+            yield from self._add_zones(link, depth, packed.first_half)
+            parent, packed = first_half(link.kind), packed._replace(first_half=None)
+        elif packed.first_half is not None and link.halves:
             first = Shard(first_half(link.kind), 0, link.halves, (Exchange(),))
             yield from self._add_shards(link, parent, first, packed.first_half)
             parent, packed = first.whole, packed._replace(first_half=None)
@@ -269,10 +277,30 @@ class Chain:
         shards = [first.sibling(number) for number in range(first.count)]
         for shard, at in zip(shards, cycle(places)):
             yield from self.add(Derive(parent, shard.name, envelope, at, "", lease, shard=shard))
-        names = tuple(each.name for each in shards)
+        yield from self._add_union(shards, envelope, places[0])
+
+    def _add_union(self, shards: list[Shard], envelope: Envelope, at: str) -> Script[None]:
+        names, lease = tuple(each.name for each in shards), self._world.options.lease or None
         union = code.union(names, payload_of(envelope).output)
-        body = Derive(names[0], first.whole, union.envelope, places[0], "", lease, gathers=True)
+        body = Derive(names[0], shards[0].whole, union.envelope, at, "", lease, gathers=True)
         yield from self.add(replace(body, branches=union.branches))
+
+    @property
+    def zone_shards(self) -> list[Shard]:
+        """Those of all links in each zone."""
+        return [shard for link in self.links if link.in_zones for shard in self._in_zones(link)]
+
+    def _in_zones(self, link: Link) -> list[Shard]:
+        name, zones = first_half(link.kind) if link.partial else link.kind, tuple(self._zones)
+        return [Shard(name, number, len(zones), zones=zones) for number in range(len(zones))]
+
+    def _add_zones(self, link: Link, depth: int, envelope: Envelope) -> Script[None]:
+        """As `EachZone` lays them out: shard by shard below the link above, with their union."""
+        shards, lease = self._in_zones(link), self._world.options.lease or None
+        for shard, (at, *_) in zip(shards, self._zones.values(), strict=True):
+            parent = replace(shard, whole=self.name_at(depth)).name if depth else LEFT
+            yield from self.add(Derive(parent, shard.name, envelope, at, "", lease, shard=shard))
+        yield from self._add_union(shards, envelope, self.brokers(link.place)[0])
 
     def add(self, body: Derive, owner: str = OWNER, above: Derive | None = None) -> Script[None]:
         """Derive a channel, at other brokers if the chosen ones have died. The one `above` is
@@ -331,7 +359,8 @@ class Chain:
     def move(self, step: Step) -> Script[None]:
         """With a `choice`, to the suppliers if the filter may run there."""
         movable = [e for e in self.links[: self.depth] if combine(Property.MOVE, *e.properties)]
-        if (link := pick([each for each in movable if not each.shards], step.object)) is None:
+        whole = [e for e in movable if not e.shards and (e.partial or not e.in_zones)]
+        if (link := pick(whole, step.object)) is None:
             return
         around = [Property.SOURCE] * bool(self._world.options.partitions)
         around *= link not in self.suit_readers
@@ -359,11 +388,24 @@ class Chain:
             self._programs.took_effect(Feature.MOVE, has_moved)
 
     def move_shards(self, step: Step) -> Script[None]:
-        if link := pick([each for each in self.links if each.is_divided], step.object):
+        link = pick([each for each in self.links if each.is_divided], step.object)
+        if link and link.in_zones:
+            yield from self._move_zone(link, step)
+        elif link:
             to, *others = self.brokers(step.place, link.shards or link.halves)
             name = link.kind if link.shards else first_half(link.kind)
             move = Move(name, to, "", self._world.options.patience, tuple(others))
             yield from self._programs.attempt(move)
+
+    def _move_zone(self, link: Link, step: Step) -> Script[None]:
+        """Move the shard of one zone; with a `choice`, to its suppliers."""
+        shards, options = self._in_zones(link), self._world.options
+        to_suppliers = bool(step.choice) and not (options.partitions or options.members)
+        (to,) = self._place(replace(link, groups=0), step.place, to_suppliers)
+        move = Move(shards[step.object // 4 % len(shards)].name, to, "", options.patience)
+        answer = yield from self._programs.attempt(move)
+        if answer.error and answer.error.cause == Cause.HAS_SOURCE and self.job.devices:
+            self._programs.expected(answer)  # a small device applies only the predicate
 
     def move_log(self, step: Step) -> Script[None]:
         if name := pick([e for e in self._world.stored_logs if e in self.channels], step.object):

@@ -19,6 +19,7 @@ from activebroker.simulation.jobs.pipelines import with_applies
 from activebroker.simulation.jobs.placements import with_placements
 from activebroker.simulation.jobs.stores import with_store
 from activebroker.simulation.jobs.wrong_clocks import with_wrong_clock
+from activebroker.simulation.jobs.zones import with_zones
 from activebroker.simulation.model.job import (
     ALIGNED,
     FUNCTIONS,
@@ -125,6 +126,7 @@ def draw_job(
         options = replace(options, set_cost=own.choice((0.001, 0.001, 0.4)), declining=declining)
     scenario = Scenario(seed, options, *_Schedule(rng, features, options).draw(), job)
     scenario = with_devices(with_division(scenario, features), features)
+    scenario = with_zones(scenario) if F.EACH_ZONE in features else scenario
     scenario = with_store(scenario) if F.OBJECT_STORE in features else scenario
     scenario = with_empty_disks(scenario) if F.EMPTY_DISK in features else scenario
     scenario = with_wrong_clock(scenario) if F.WRONG_CLOCK in features else scenario

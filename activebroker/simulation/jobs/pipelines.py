@@ -80,7 +80,7 @@ class Applies:
         if options.lease or (options.restarts and not options.data):
             return  # all of a pipeline is kept
         own = [e for e in chain.links[: chain.depth] if e.kind != "log"]
-        own = [each for each in own if not (each.partial or each.shards)]
+        own = [each for each in own if not (each.partial or each.is_divided)]
         links = [each for bit, each in enumerate(own) if (step.object | 1) >> bit & 1]
         kinds = {each.kind for each in links}
         while self._is_busy or kinds & chain.changing:

@@ -442,6 +442,7 @@ class Play:
             F.READERS: job.readers and any(self._publishers.topic.committed.values()),
             F.SINK_SHARDS: job.shards and self._readers.written,
             F.SHARDS: any(each.shards for each in links),
+            F.EACH_ZONE: any(each.in_zones for each in links),
             F.AT_SUPPLIER: any(each.at_supplier for each in links),
             F.KEY_GROUPS: any(each.groups for each in links),
             F.UNORDERED: any(not each.ordered for each in links),

@@ -107,10 +107,11 @@ class Link:
     shards: int = 0  # only of the last link, which then is never changed
     halves: int = 0  # the shards of a partial window's first half; it is never changed either
     siblings: bool = False  # a `flat_map` that keeps the offsets of its input
+    in_zones: bool = False  # it has a shard for each zone, or its first half has; never changed
 
     @property
     def is_divided(self) -> bool:
-        return bool(self.shards or self.halves)
+        return bool(self.shards or self.halves or self.in_zones)
 
     @property
     def depends_on_places(self) -> bool:

@@ -152,6 +152,12 @@ class Scene:
 
 ATTEMPTS = {
     (F.AT_SUPPLIER, F.SHARED): lambda s: s.hits.derive(having(Counts, shared=True)),
+    (F.EACH_ZONE, F.SHARED): lambda s: s.hits.derive(window(), at=ab.EachZone()),
+    (F.EACH_ZONE, F.CAUSAL): lambda s: s.causal.derive(Counts, at=ab.EachZone()),
+    (F.EACH_ZONE, F.PARENT_ELSEWHERE): lambda s: s.hits.derive(Counts).filter(
+        lambda hit: hit.at > 1, at=ab.EachZone()
+    ),
+    (F.EACH_ZONE, F.INTERCEPTS): lambda s: s.hits.derive(Hooked, at=ab.EachZone()),
     (F.MOVE_TO_SUPPLIER, F.SOURCE): Scene.move_to_source,
     (F.UPGRADE, F.LENT): Scene.upgrade_at_small_device,
     (F.OFFLOAD_ALL, F.RELAY): Scene.offload_twice,

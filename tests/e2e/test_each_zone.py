@@ -1,0 +1,286 @@
+"""Steps at `EachZone`, on a hub and two gateways with real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import ExitStack
+from dataclasses import dataclass
+from itertools import islice
+
+import pytest
+
+import activebroker as ab
+from activebroker import aio
+from activebroker.core.errors import InvalidFilter, InvalidOption, NameTaken
+from activebroker.fabric import serve
+from activebroker.windows import Aggregate, Count, Sum, Tumbling
+from tests.support.brokers_for_tests import until
+
+ZONES = ab.EachZone()
+PATIENCE = 20.0
+
+
+@dataclass(frozen=True)
+class Flight:
+    gate: str
+    at: int
+    seen: int = 0
+
+
+class Numbered(ab.FIFOFilter):
+    count = 0
+
+    def enqueue(self, event):
+        self.count += 1
+        self.forward(Flight(event.content.gate, event.content.at, self.count))
+
+
+class Tenfold(Numbered):
+    def enqueue(self, event):
+        self.count += 1
+        self.forward(Flight(event.content.gate, event.content.at, 10 * self.count))
+
+
+def window(**options):
+    return Aggregate(Tumbling(10), time="at", partial=True, n=Count(), sum=Sum("at"), **options)
+
+
+class Airports(ExitStack):
+    """The hub in the zone "centre", and the gateways oslo in "north" and rome in "south"."""
+
+    def __init__(self):
+        super().__init__()
+        self.key, self.brokers = ab.generate_key(), {}
+        self.broker("hub", "centre", replicated=False)
+        self.broker("oslo", "north", gateway=True)
+        self.broker("rome", "south", gateway=True)
+        self.fabric = self.program("desk", "hub")
+        self.flights = self.fabric.channel("flights", Flight)
+
+    def broker(self, name, zone, **options):
+        join = self.brokers["hub"].transport.address if self.brokers else None
+        node = serve(name, "tcp://127.0.0.1:*", self.key, join_address=join, zone=zone, **options)
+        self.brokers[name] = node
+        self.callback(node.stop)
+
+    def program(self, name, at, **options):
+        address = self.brokers[at].transport.address
+        return self.enter_context(ab.connect(address, self.key, name=name, **options))
+
+    def supplier(self, name, at):
+        return self.program(f"{name}-at-{at}", at).channel("flights").supplier(name)
+
+    def suppliers(self):
+        return {
+            name: self.supplier(name, at) for name, at in zip("cns", self.brokers, strict=False)
+        }
+
+    def subscribe(self, name, **options):
+        return self.enter_context(self.fabric.channel(name).subscribe(timeout=PATIENCE, **options))
+
+    def status(self, name):
+        return next(each for each in self.fabric.status()["channels"] if each["name"] == name)
+
+    def places(self, name, count=3):
+        return [self.status(f"{name}/{n + 1}of{count}")["at"] for n in range(count)]
+
+
+@pytest.fixture
+def airports():
+    with Airports() as made:
+        yield made
+
+
+def round_of(suppliers, events, at=0):
+    """Publish an event at each supplier. Returns the number of its shard, and its result."""
+    for name, supplier in suppliers.items():
+        supplier.publish(Flight(name, at))
+    return {
+        each.content.gate: (int(each.supplier.split("/")[-2].partition("of")[0]), each.content.seen)
+        for each in islice(events, len(suppliers))
+    }
+
+
+@pytest.mark.slow
+def test_each_instance_runs_in_its_zone_through_moves_and_the_loss_of_a_broker(airports):
+    airports.broker("bergen", "north", gateway=True)
+    suppliers = airports.suppliers()
+    numbered = airports.flights.derive(Numbered, at=ZONES, name="numbered")
+    assert numbered.parent == "flights"
+    assert airports.places("numbered") == ["hub", "bergen", "rome"]
+    events = airports.subscribe("numbered")
+    assert round_of(suppliers, events) == {"c": (1, 1), "n": (2, 1), "s": (3, 1)}
+    airports.fabric.channel("numbered/3of3").move("supplier")
+    assert round_of(suppliers, events) == {"c": (1, 2), "n": (2, 2), "s": (3, 2)}
+    airports.brokers["bergen"].stop()
+    assert round_of(suppliers, events) == {"c": (1, 3), "n": (2, 3), "s": (3, 3)}
+    assert airports.places("numbered") == ["hub", "oslo", "supplier"]
+    numbered.move("hub")
+    numbered.move(ZONES)
+    assert airports.places("numbered") == ["hub", "oslo", "rome"]
+    assert round_of(suppliers, events) == {"c": (1, 4), "n": (2, 4), "s": (3, 4)}
+    airports.broker("lima", "west", gateway=True)
+    assert round_of({"w": airports.supplier("w", "lima")}, events) == {"w": (1, 1)}
+    numbered.close()
+    assert not list(events)
+    with pytest.raises(InvalidOption, match="no shard for each zone"):
+        airports.flights.derive(Numbered, at="hub").move(ZONES)
+
+
+@pytest.mark.slow
+def test_steps_follow_each_other_and_predicates_reach_the_suppliers(airports):
+    late = airports.flights.filter(lambda flight: flight.at > 5, at=ZONES, name="late")
+    late.map(lambda flight: Flight(flight.gate, flight.at, 7), at=ZONES, name="marked")
+    suppliers, events = airports.suppliers(), airports.subscribe("marked", where="at < 9")
+    assert airports.places("marked") == ["hub", "oslo", "rome"]
+    assert airports.status("marked/2of3")["parent"] == "late/2of3"
+    for at in (1, 20):
+        suppliers["n"].publish(Flight("n", at))
+    assert round_of(suppliers, events, 6) == {"c": (1, 7), "n": (2, 7), "s": (3, 7)}
+    assert "9" in json.dumps(airports.status("late/2of3")["wants"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["derive", "apply", "below"])
+def test_a_window_waits_for_the_suppliers_of_all_zones(airports, how):
+    def declare(fabric):
+        flights = fabric.channel("flights", Flight)
+        if how == "below":
+            whole = Aggregate(Tumbling(10), time="at", n=Count(), sum=Sum("at"))
+            return flights.derive(Numbered, at=ZONES).derive(whole, at="hub", name="counts")
+        return flights.filter(lambda e: e.at != 3, at=ZONES).derive(
+            window(), at=ZONES, name="counts"
+        )
+
+    suppliers = {"n": airports.supplier("n", "oslo")}
+    airports.fabric.apply(declare) if how == "apply" else declare(airports.fabric)
+    suppliers["s"] = airports.supplier("s", "rome")
+    events = airports.subscribe("counts")
+    for name, supplier in suppliers.items():
+        supplier.publish_batch([Flight(name, at) for at in range(25) if at != 3])
+        supplier.flush()
+    results = [(e.content.n, e.content.sum) for e in islice(events, 2)]
+    assert results == [(18, 84), (20, 290)]
+    airports.fabric.channel("counts").close()
+    assert [(e.content.n, e.content.sum) for e in events] == [(10, 220)]
+
+
+@pytest.mark.slow
+def test_a_zone_without_a_partition_does_not_hold_the_watermark(airports, tmp_path):
+    (path := tmp_path / "flights.jsonl").write_text(
+        "".join(json.dumps({"gate": "a", "at": at, "seen": 0}) + "\n" for at in range(25))
+    )
+
+    def plant(fabric):
+        flights = fabric.channel("flights", Flight)
+        flights.add_source(path, name="file", at="oslo", paused=True, follow=True)
+        flights.derive(window(), at=ZONES, name="counts")
+
+    airports.fabric.apply(plant)
+    events = airports.subscribe("counts")
+    airports.fabric.connector("file").resume()
+    assert [each.content.n for each in islice(events, 2)] == [10, 10]
+
+
+def plant(code=Numbered, at=ZONES, above=False):
+    def plant(fabric):
+        flights, place = fabric.channel("flights", Flight), {"at": at} if at else {}
+        if above:
+            flights = flights.filter(lambda flight: flight.at >= 0, name="valid", **place)
+        flights.derive(code, name="numbered", **place).map(lambda e: e, name="copy", **place)
+
+    return plant
+
+
+@pytest.mark.slow
+def test_revisions_keep_each_suppliers_state(airports):
+    fabric, suppliers = airports.fabric, airports.suppliers()
+    fabric.apply(plant(at=None))
+    events = airports.subscribe("copy")
+    for name, supplier in suppliers.items():
+        supplier.publish(Flight(name, 0))
+    assert [each.content.seen for each in islice(events, 3)] == [1, 1, 1]
+    assert "divided into the zones 'centre', 'north', 'south'" in str(fabric.apply(plant()))
+    assert round_of(suppliers, events) == {"c": (1, 2), "n": (2, 2), "s": (3, 2)}
+    assert not fabric.apply(plant())
+    airports.broker("lima", "west", gateway=True)
+    suppliers["w"] = airports.supplier("w", "lima")
+    assert round_of(suppliers, events) == {"c": (1, 3), "n": (2, 3), "s": (3, 3), "w": (1, 1)}
+    fabric.apply(plant())
+    assert airports.places("copy", 4) == ["hub", "oslo", "rome", "lima"]
+    assert round_of(suppliers, events) == {"c": (1, 4), "n": (2, 4), "s": (3, 4), "w": (4, 2)}
+    fabric.apply(plant(Tenfold, above=True))
+    assert round_of(suppliers, events) == {"c": (1, 50), "n": (2, 50), "s": (3, 50), "w": (4, 30)}
+    fabric.rollback("plant", to=1)
+    assert round_of(suppliers, events) == {"c": (1, 6), "n": (2, 6), "s": (3, 6), "w": (4, 4)}
+
+
+@pytest.mark.slow
+def test_a_window_keeps_its_shards_when_a_zone_appears(airports):
+    def plant(fabric):
+        fabric.channel("flights", Flight).derive(window(), at=ZONES, name="counts")
+
+    airports.fabric.apply(plant)
+    airports.broker("lima", "west", gateway=True)
+    changes = airports.fabric.apply(plant)
+    assert not changes and "central shard serves 'west'" in str(changes.serial)
+
+
+def test_dead_letters_of_a_zone_are_replayed_there(tmp_path):
+    def fussy(flight):
+        return Flight(flight.gate, 1 // (tmp_path / "mended").exists())
+
+    with ab.Fabric(brokers=["hub"]) as fabric:
+        mapped = (flights := fabric.channel("flights", Flight)).map(fussy, at=ZONES)
+        with mapped.subscribe(timeout=PATIENCE) as events, flights.supplier("a") as supplier:
+            supplier.publish(Flight("a", 0))
+            until(lambda: len(mapped.errors) == 1, "a dead letter")
+            (tmp_path / "mended").touch()
+            mapped.errors.replay()
+            assert next(iter(events)).content == Flight("a", 1)
+
+
+@pytest.mark.parametrize("brokers", [[], ["hub"]])
+@pytest.mark.parametrize("filter", [Numbered, window()], ids=["filter", "window"])
+def test_a_kept_channel_is_found_again_in_a_fabric_of_one_zone(brokers, filter):
+    with ab.Fabric(brokers=brokers) as fabric:
+        flights = fabric.channel("flights", Flight)
+        first, again = (flights.derive(filter, at=ZONES, keep=True) for _ in range(2))
+        assert (first.name, first.type) == (again.name, again.type)
+        with again.subscribe(timeout=PATIENCE) as events, flights.supplier("a") as supplier:
+            supplier.publish_batch([Flight("a", 0), Flight("a", 10)])
+            assert next(iter(events))
+
+
+def test_a_refused_step_leaves_no_shard():
+    with ab.Fabric(brokers=["hub"]) as fabric:
+        flights = fabric.channel("flights", Flight)
+        with pytest.raises(NameTaken):
+            flights.derive(Numbered, at=ZONES, name="flights")
+
+        def plant(fabric):
+            fabric.channel("flights").derive(Numbered).derive(Numbered, at=ZONES)
+
+        with pytest.raises(InvalidFilter, match="steps upstream"):
+            fabric.apply(plant)
+        assert [e["name"] for e in fabric.status()["channels"] if not e["closed"]] == ["flights"]
+
+
+@pytest.mark.slow
+def test_a_program_that_runs_again_replaces_its_channel(airports):
+    for name in ("first", "second"):
+        with airports.program(name, "hub") as fabric:
+            fabric.channel("flights").derive(window(), at=ZONES, name="counts")
+
+
+def test_asyncio_takes_the_place():
+    async def main():
+        async with aio.Fabric(ab.Fabric(brokers=["hub"])) as fabric:
+            flights = await fabric.channel("flights", Flight)
+            numbered = await flights.derive(Numbered, at=ZONES)
+            async with numbered.subscribe() as events, flights.supplier("a") as supplier:
+                await supplier.publish(Flight("a", 0))
+                return (await anext(aiter(events))).content.seen
+
+    assert asyncio.run(main()) == 1
