@@ -9,10 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from fractions import Fraction
 from math import inf
+from typing import Protocol, TypeVar
 
-from derivation.protocol import Party
+
+class Dependant(Protocol):
+    @property
+    def channel(self) -> str: ...
+    @property
+    def parent(self) -> str | None: ...
+
+
+D = TypeVar("D", bound=Dependant)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +45,10 @@ class MoveTo:
     """Move the filter of `channel` to the place `to`."""
 
     channel: str
-    to: Party
+    to: str
 
 
-def split(load: Sequence[FilterLoad], to: Party) -> tuple[MoveTo, ...]:
+def split(load: Sequence[FilterLoad], to: str) -> tuple[MoveTo, ...]:
     """The moves to `to` that halve the load of one broker, dependants first.
 
     The heaviest tree or branch that stays within half of the load is taken first, then the next
@@ -53,6 +61,8 @@ def split(load: Sequence[FilterLoad], to: Party) -> tuple[MoveTo, ...]:
 
     Raises ValueError if a channel is named twice or is derived from itself.
     """
+    from fractions import Fraction  # small devices have this module, and never split
+
     ordered = parents_first(load)
     idle = not any(each.load for each in ordered)
     # Exact numbers, so that equal sums compare equal.
@@ -97,7 +107,7 @@ def branches_of(ordered: Sequence[FilterLoad]) -> dict[str, list[str]]:
     return branches
 
 
-def parents_first(load: Sequence[FilterLoad]) -> list[FilterLoad]:
+def parents_first(load: Sequence[D]) -> list[D]:
     """The filters by depth in their trees, and by name within a depth.
 
     Raises ValueError if a channel is named twice or is derived from itself.
@@ -105,7 +115,7 @@ def parents_first(load: Sequence[FilterLoad]) -> list[FilterLoad]:
     by_name = {each.channel: each for each in sorted(load, key=lambda each: each.channel)}
     if len(by_name) < len(load):
         raise ValueError("a channel is named twice")
-    ordered: list[FilterLoad] = []
+    ordered: list[D] = []
     level = [each for each in by_name.values() if each.parent not in by_name]
     while level:
         ordered += level

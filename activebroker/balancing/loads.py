@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import replace
 
 from activebroker.balancing.placed import Placed
 from activebroker.balancing.subscription_cost import fans, sending
 from activebroker.protocol.status import StageStatus, Status
 from derivation.balance import BrokerLoad
+from derivation.layout import End, Place, Stream
 from derivation.split import FilterLoad
 
 
@@ -28,6 +30,7 @@ def broker_loads(
     what is named in `stays`, is not to move. A broker that did not answer both times is left out.
     """
     placed, relays = Placed(status), list(fans(status))
+    zones = {each.name: each.zone for each in status.members}
     loads = []
     for broker in placed.brokers:
         now, before = status.nodes.get(broker), earlier.nodes.get(broker)
@@ -56,8 +59,30 @@ def broker_loads(
                     FilterLoad(fan.name_of_half, half, None, fan.name_of_half not in stays)
                 )
         queue = sum(stage.queue_length for stage in now.stages)
-        loads.append(BrokerLoad(broker, tuple(parts), queue))
-    return tuple(loads)
+        loads.append(BrokerLoad(broker, tuple(parts), queue, zones[broker]))
+    if len({each.zone for each in loads}) < 2:  # no move changes the bytes between zones
+        return tuple(loads)
+    steps = {id: name for e in loads for name, ids in placed.at(e.name).items() for id in ids}
+    streams = defaultdict[str, list[Stream]](list)
+    for broker, stream in _streams(status, earlier, seconds, steps):
+        streams[broker].append(stream)
+    return tuple(replace(each, streams=tuple(streams[each.name])) for each in loads)
+
+
+def _streams(
+    status: Status, earlier: Status, seconds: float, steps: Mapping[int, str]
+) -> Iterator[tuple[str, Stream]]:
+    """Yield the flows to and from the stages of `steps`, each with the broker of such a stage."""
+    places = {each.name: Place(each.name, each.zone) for each in status.members}
+    for node in (each for each in status.nodes if each in earlier.nodes and each in places):
+        before = {(each.outlet, each.inlet): each for each in earlier.nodes[node].flows}
+        for flow in status.nodes[node].flows:
+            old, there = before.get((flow.outlet, flow.inlet)), places.get(flow.target)
+            if old and there and (flow.inlet in steps or flow.outlet in steps):
+                source: End = steps.get(flow.outlet, places[node])
+                rate = max(0, flow.sent_bytes - old.sent_bytes) / seconds
+                broker = flow.target if flow.inlet in steps else node
+                yield broker, Stream(source, steps.get(flow.inlet, there), rate)
 
 
 def _asked(now: StageStatus | None, before: StageStatus | None, seconds: float) -> float:

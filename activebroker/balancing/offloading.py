@@ -1,14 +1,18 @@
-"""The policy by which a supplier hands its work to a broker, and takes it back. It is pure.
+"""How a supplier asks the placer whether to hand its work to a broker, or take it back.
 
 While the work is away, its cost cannot be measured. So the supplier remembers the rate of events
-that it could handle, and takes the work back when it has published at half that rate for a while.
+that it could handle, and gives the placer its present rate as a share of that.
 """
 
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
+
+from derivation.layout import Place, Step, Stream, Survey
+from derivation.placer import DEVICE_GOAL, Placer, Timing
+from derivation.split import MoveTo
 
 if TYPE_CHECKING:  # a small device has this module without them
     from activebroker.protocol.requests import Relief
@@ -18,8 +22,9 @@ BEHIND = 2.0  # seconds of work that may wait for filters, or for a link
 BUSY = 0.7  # the share of time from which filters, or the sending of events, limit the supplier
 SAVING = 0.3  # of the bytes, that one copy for a broker has to bring
 CONFIRMATION = 3.0  # seconds for which it has to be behind
-CALM = 0.5  # of the rate that it could handle
-HOLD, LONGEST_HOLD = 30.0, 3600.0  # seconds of calm; four times more after each relapse
+HOLD = 30.0  # seconds of calm before it takes the work back, unless it has done so in vain
+_OWN, _BROKER = Place("supplier", limit=1.0, is_device=True), Place("broker")
+_WORK = "work"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,33 +39,36 @@ class Strain:
 
 @dataclass(frozen=True, slots=True)
 class Offloading:
-    """What the policy remembers. `relief` is what the supplier should have now."""
+    """What a supplier remembers. `relief` is what it should have now."""
 
     relief: Relief = "none"
     reason: str = ""
     capacity: float = math.inf
-    hold: float = HOLD
-    strained_since: float = math.inf
-    calm_since: float = math.inf
-    returned_at: float = -math.inf
+    placer: Placer = field(default_factory=lambda: Placer(Timing(patience=CONFIRMATION, hold=HOLD)))
+
+    @property
+    def hold(self) -> float:
+        """The seconds of calm after which the work comes back."""
+        return max(HOLD, self.placer.hold(MoveTo(_WORK, _OWN.name)))
 
 
 def decide(state: Offloading, strain: Strain, now: float) -> Offloading:
-    """The state after one more measurement."""
-    if strain.relief not in ("none", state.relief) and state.relief != "all":
-        since = min(state.strained_since, now)
-        if now - since < CONFIRMATION:
-            return replace(state, strained_since=since, calm_since=math.inf)
-        hold = state.hold
-        if state.relief == "none":
-            hold = min(4 * hold, LONGEST_HOLD) if now - state.returned_at < 4 * hold else HOLD
-        return Offloading(strain.relief, strain.reason, min(state.capacity, strain.capacity), hold)
-    is_calm = state.relief != "none" and strain.rate <= CALM * state.capacity
-    since = min(state.calm_since, now) if is_calm and strain.relief == "none" else math.inf
-    if now - since < state.hold:
-        return replace(state, strained_since=math.inf, calm_since=since)
-    reason = f"it has published under {CALM * state.capacity:,.0f} events/s for {state.hold:g} s"
-    return Offloading(reason=reason, hold=state.hold, returned_at=now)
+    """The state after one more measurement. Both share their placer."""
+    is_behind = strain.relief not in ("none", state.relief) and state.relief != "all"
+    at = _OWN if is_behind or state.relief == "none" else _BROKER
+    share = strain.rate / state.capacity if state.capacity else math.inf
+    loads = {_OWN.name: min(share, 2.0) if strain.relief == "none" else 2.0, _BROKER.name: 0.0}
+    work = Step(_WORK, at.name, 2.0 * is_behind, None, (*loads,), loads)
+    # The user has chosen the supplier, so the work counts as saving bytes there.
+    survey = Survey((_OWN, _BROKER), (work,), (Stream(_OWN, _WORK, 1.0),))
+    if not state.placer.decide(now, survey).moves:
+        return state
+    if is_behind:
+        capacity = min(state.capacity, strain.capacity)
+        return Offloading(strain.relief, strain.reason, capacity, state.placer)
+    rate = DEVICE_GOAL * state.capacity
+    reason = f"it has published under {rate:,.0f} events/s for {state.hold:g} s"
+    return replace(state, relief="none", reason=reason, capacity=math.inf)
 
 
 def strain_of(

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-
 from activebroker.directory.topology.parts import SUPPLIER
 from activebroker.protocol.specs import LOG, SINK
 from activebroker.protocol.status import Status
 from activebroker.runners.partitioned.part import KEY_GROUP, MERGER, PARTITIONER
-from derivation.split import MoveTo
 
 
 class Placed:
@@ -51,25 +48,13 @@ class Placed:
             parent = self._channels[parent].parent
         return self._carrier(parent)
 
-    def with_those_beside(self, moves: Iterable[MoveTo]) -> tuple[MoveTo, ...]:
-        """The moves, with those of the filters beside: these move before a filter, and are then put
-        beside it again."""
-        whole: list[MoveTo] = []
-        for move in moves:
-            beside = list(self._beside(move.channel))
-            whole += [MoveTo(name, move.to) for name in (*beside, move.channel)]
-            whole += [MoveTo(name, SUPPLIER) for name in reversed(beside)]
-        return tuple(whole)
+    def carried(self, channel: str) -> list[str]:
+        """The channels whose filters a move of this one takes along, dependants first."""
+        beside = (name for name in reversed(self._channels) if self._carrier(name) == channel)
+        return [e for e in beside if e != channel and self._channels[e].role != PARTITIONER]
 
     def _carrier(self, name: str | None) -> str | None:
         """The channel whose filter a channel's own filter moves with."""
         while name is not None and self._channels[name].at == SUPPLIER:
             name = self._channels[name].parent
         return name
-
-    def _beside(self, name: str) -> Iterator[str]:
-        for each in self._channels.values():
-            # The directory moves a partitioner out of the way itself, and it cannot come back.
-            if each.parent == name and each.at == SUPPLIER and each.role != PARTITIONER:
-                yield from self._beside(each.name)
-                yield each.name

@@ -16,7 +16,7 @@ def split_moves(status: Status, broker: str, to: str) -> tuple[MoveTo, ...]:
 
     A filter's work is what it has done since it came there. If the broker has not reported its
     counters, all its filters count the same. The work of a filter beside another, derived from it
-    at "supplier", counts as that one's; see `Placed.with_those_beside` for its moves.
+    at "supplier", counts as that one's, and moves with it.
 
     Raises UnknownPlace if one of the two is not a broker, or both are the same.
     """
@@ -36,7 +36,7 @@ def split_moves(status: Status, broker: str, to: str) -> tuple[MoveTo, ...]:
         FilterLoad(name, sum(done.get(stage, 0.0) for stage in stages), placed.parent(name))
         for name, stages in placed.at(broker).items()
     ]
-    return placed.with_those_beside(split(load, to))
+    return split(load, to)
 
 
 def _work(stage: StageStatus) -> float:

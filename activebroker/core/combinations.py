@@ -71,7 +71,6 @@ class Feature(Enum):
     ABSENT_DEVICE = "state at a device that is away"
     LENT = "state at a small device, for another key or kind of filter, or a second `migrate`"
     CONSUMER_GROUP = "a named subscription"
-    FILTER_BESIDE = 'a filter derived from this one at `"supplier"`'
     TOO_FEW_KEY_GROUPS = "fewer key groups than brokers"
     # What the filter declares
     KEYED = "a `KeyedFilter`"
@@ -156,13 +155,6 @@ REFUSALS = (
         (F.SHARED_OBJECTS, F.KEY_GROUPS),
         "such a filter needs its checkpoints in the directory",
         "Run the filter at a broker",
-    ),
-    Refusal(
-        (F.MOVE,),
-        (F.FILTER_BESIDE,),
-        "both run in one process",
-        "Move that filter first",
-        Cause.FILTER_BESIDE,
     ),
     Refusal(
         (F.MOVE,),

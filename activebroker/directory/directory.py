@@ -52,6 +52,7 @@ from activebroker.directory.placement import loans
 from activebroker.directory.placement.at_readers import ReaderPlacement
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.evacuation import Evacuation
+from activebroker.directory.placement.followers import Followers
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.placement.moves import MoveCoordinator
 from activebroker.directory.placement.pools import Pools
@@ -237,6 +238,7 @@ class Directory:
             context, wiring, queue, self._moves, teardown, self._scheduler
         )
         self._at_readers = ReaderPlacement(context, queue, self._moves, self._sources, self._whole)
+        self._followers = Followers(context, queue, self._moves, self._whole)
         self._evacuation = Evacuation(context, queue, self._moves, self._scheduler, self._whole)
         self._derivations = Derivations(
             context, wiring, teardown, placement, self._leases, self._sources, self._pools
@@ -545,6 +547,7 @@ class Directory:
         self._shared_objects.review()
         self._pools.review()
         self._at_readers.review()
+        self._followers.review()
         for channel in self._wiring.pushdown.bursts.ended():
             narrow, obstacle = (
                 self._wiring.pushdown.update(channel),
@@ -631,6 +634,7 @@ class Directory:
             self._expected_sinks.restore()
             self._sources.restore()
             self._pipelines.restore()
+            self._followers.restore()
             self._invitations.restore()
             self._queue.go_on()
             return True

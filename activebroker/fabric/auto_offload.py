@@ -8,10 +8,8 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 
 from activebroker.balancing.offloading import (
-    LONGEST_HOLD,
     Offloading,
     decide,
     has_backlog,
@@ -25,6 +23,7 @@ from activebroker.fabric.shutdown import time_left
 from activebroker.protocol.orders import ReportNode
 from activebroker.protocol.requests import Relieve
 from activebroker.protocol.status import NodeStatus
+from derivation.placer import LONGEST_HOLD
 
 log = logging.getLogger(__name__)
 PERIOD = 1.0  # seconds between two looks
@@ -105,7 +104,7 @@ class AutoOffload:
             log.warning(
                 "supplier %r has nothing to offload, though %s", body.supplier, state.reason
             )
-            state = replace(self._state, strained_since=Offloading().strained_since)
+            state = self._state
             self._pause()
         elif self._is_unknown and self._state.relief == "none":
             state = self._state

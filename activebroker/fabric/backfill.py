@@ -208,7 +208,7 @@ class Backfill:
         return True
 
     def _send(self, names: list[str], channels: dict[str, Any]) -> None:
-        """A filter cannot leave those that are beside it, so these go first."""
+        """Move filters to Spark. Each filter beside them gets a place of its own there."""
         for name in reversed(self._with_those_beside(names, channels)):
             self.homes.setdefault(name, SUPPLIER)
             has_groups = channels[name]["role"] == MERGER
@@ -220,18 +220,11 @@ class Backfill:
                 self._move(name, SPARK, CHANGE_TIMEOUT)
 
     def _bring_home(self) -> None:
-        """A filter cannot leave those that are beside it, so these go first."""
         channels = self._channels() if self.homes else {}
         present = [name for name in self.homes if name in channels]
         for name in present:
-            if (home := self.homes[name]) == SUPPLIER:
-                continue
-            beside = self._with_those_beside([name], channels)[1:]
-            for each in reversed(beside):
-                self._insist(each, _one_of(home))
-            self._insist(name, home)
-            for each in beside:
-                self._insist(each, SUPPLIER)
+            if (home := self.homes[name]) != SUPPLIER:
+                self._insist(name, home)
         for name in present:  # these have had a place of their own on Spark
             if self.homes[name] == SUPPLIER:
                 self._insist(name, SUPPLIER)
@@ -274,7 +267,3 @@ def _log_of(name: str, channels: dict[str, Any]) -> str:
             break
         name = parent
     return name
-
-
-def _one_of(home: Home) -> Home:
-    return home[0] if isinstance(home, list | tuple) else home

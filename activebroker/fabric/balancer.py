@@ -12,7 +12,6 @@ import time
 from dataclasses import dataclass
 
 from activebroker.balancing.loads import broker_loads
-from activebroker.balancing.placed import Placed
 from activebroker.balancing.subscription_cost import fans
 from activebroker.core.errors import ActiveBrokerError, Closed, Unreachable
 from activebroker.core.timeouts import QUERY_TIMEOUT
@@ -123,7 +122,7 @@ class Balancing(Closeable, Bound):
     def _carry_out(self, decision: Decision, status: Status) -> None:
         """Make the moves one after the other; stop at the first that fails."""
         halves = {fan.name_of_half: fan for _, fan in fans(status)}
-        for move in Placed(status).with_those_beside(decision.moves):
+        for move in decision.moves:
             if self._closing.is_set():
                 return
             at, error = time.time(), None

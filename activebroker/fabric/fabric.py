@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, get_args, overload
 import msgspec
 import pyarrow as pa
 
+from activebroker.balancing.placed import Placed
 from activebroker.balancing.split import split_moves
 from activebroker.core.deprecated import add_former_keys
 from activebroker.core.errors import (
@@ -401,8 +402,8 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         """
         check_text(broker, "broker")
         check_text(to, "to")
-        moves = split_moves(self._membership.status(), broker, to)
-        moved: dict[str, None] = {}  # some move twice
+        moves = split_moves(status := self._membership.status(), broker, to)
+        placed, moved = Placed(status), dict[str, None]()
         for move in moves:
             try:
                 self._membership.move(move.channel, move.to, timeout)
@@ -418,7 +419,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
                 )
                 failed.moved, failed.left = tuple(moved), tuple(left)
                 raise failed from error
-            moved[move.channel] = None
+            moved |= dict.fromkeys([*placed.carried(move.channel), move.channel])
         return list(moved)
 
     def stop_broker(self, name: str) -> None:

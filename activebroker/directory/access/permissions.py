@@ -22,6 +22,7 @@ from activebroker.directory.access.audit import Audit
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.steps import Change
 from activebroker.directory.topology.channels import Channel, Derived, Root
+from activebroker.directory.topology.parts import SUPPLIER
 from activebroker.directory.topology.rights import is_key_holders_broker
 from activebroker.directory.topology.roles import Keeper
 from activebroker.events import JSON, TypeDescription, TypeRegistry
@@ -351,7 +352,12 @@ class _Check:
             raise self._no(f"name a channel {name!r}", remedy, channel=name)
 
     def _manage(self, body: object, name: str) -> None:
-        if self._is_own(channel := self._channels.get(name)):
+        channel = self._channels.get(name)
+        if isinstance(body, Move) and channel is not None:  # which takes these along
+            for child in self._context.graph.children(channel):
+                if child.at == SUPPLIER and not (child.closed or child.is_placed_by_fabric):
+                    self._manage(body, child.name)
+        if self._is_own(channel):
             return
         if isinstance(body, ForgetDevice) and isinstance(channel, Root):
             device = channel.devices.get(body.supplier)

@@ -176,12 +176,8 @@ class ReaderPlacement:
         return is_ready and self._sources.has_committed(step.root, plan.after)
 
     def _return(self, step: Derived, plan: _Return) -> Change[None]:
-        if not self._may_return(step, plan):
-            return
-        for child in reversed([*self._graph.below(step)]):
-            if child.at == SUPPLIER and not child.closed and _is_beside(child, step):
-                yield from self._moves.displace(child, step.at, CHANGE_TIMEOUT, GATHERED)
-        yield from self._moves.displace(step, SUPPLIER, CHANGE_TIMEOUT)
+        if self._may_return(step, plan):
+            yield from self._moves.displace(step, SUPPLIER, CHANGE_TIMEOUT)
 
     def _ended(
         self, step: Derived, plan: _Return, result: object, error: ActiveBrokerError | None
@@ -222,9 +218,3 @@ def _is_below(step: Channel, tops: list[Derived]) -> bool:
     if not isinstance(step, Derived) or step.at != SUPPLIER or step.closed:
         return False
     return step in tops or _is_below(step.parent, tops)
-
-
-def _is_beside(step: Channel, top: Derived) -> bool:
-    if not isinstance(step, Derived) or step is top:
-        return step is top
-    return step.at == SUPPLIER and _is_beside(step.parent, top)

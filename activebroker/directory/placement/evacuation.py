@@ -12,11 +12,10 @@ that can be observed. Whatever fails to move is recovered too.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 
 from activebroker.core.errors import ActiveBrokerError, MoveRefused, MoveRolledBack
-from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.placement.moves import MoveCoordinator
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.requests.context import DirectoryContext, Done
@@ -86,7 +85,7 @@ class Evacuation:
         return made.can_move or not self._context.actors_of(pool)
 
     def _empty(self, root: Root, name: str, until: float) -> Change[None]:
-        member = self._context.members.get(name)
+        member, why = self._context.members.get(name), f"{name!r}, where it ran, has stopped."
         for step in reversed([*self._graph.below(root)]):
             yield from self._queue.catch_up()
             if self._context.members.get(name) is not member:
@@ -94,12 +93,17 @@ class Evacuation:
             if step.at != name or not step.can_move or not self._moves.is_whole(step):
                 continue
             # To repeat a predicate does no harm, and thousands are recovered sooner than moved.
-            is_plain = step.envelope.exact and not step.engine and not any(self._beside(step))
+            is_alone = all(e.at != SUPPLIER or e.closed for e in self._graph.children(step))
+            is_plain = step.envelope.exact and not step.engine and is_alone
             if is_plain and not (member and member.pool):
                 continue
             for to in self._places(step)[:MOST_PLACES]:
+                if (left := until - self._context.now) <= 0:
+                    return
                 try:
-                    yield from self._move_with_those_beside(step, name, to, until)
+                    yield from self._moves.displace(
+                        step, to, left / 2, why, step.placement.relieves
+                    )
                 except ActiveBrokerError as error:
                     log.warning("%r has not moved from %r to %r: %s", step.name, name, to, error)
                     stays = isinstance(error, MoveRefused | MoveRolledBack)
@@ -113,22 +117,3 @@ class Evacuation:
         members, leaving = self._context.members, self._context.leaving
         staying = (each for each in self._scheduler.candidates(step) if each not in leaving)
         return [each for each in staying if members[each].is_broker or members[each].pool]
-
-    def _beside(self, step: Derived) -> Iterator[Derived]:
-        """Yield the filters that run beside a step, downstream ones first. Partitioners are left
-        out, since the step's move takes care of them."""
-        for child in self._graph.children(step):
-            if child.at == SUPPLIER and not (child.closed or child.is_placed_by_fabric):
-                yield from self._beside(child)
-                yield child
-
-    def _move_with_those_beside(
-        self, step: Derived, name: str, to: str, until: float
-    ) -> Change[None]:
-        beside, why = list(self._beside(step)), f"{name!r}, where it ran, has stopped."
-        for moving in (*beside, step):
-            if (left := until - self._context.now) <= 0:
-                raise MoveRefused("The time for the hand-over has run out.", channel=moving.name)
-            yield from self._moves.displace(moving, to, left / 2, why, moving.placement.relieves)
-        for child in reversed(beside):  # they are there already
-            yield from self._moves.displace(child, SUPPLIER, ORDER_TIMEOUT)

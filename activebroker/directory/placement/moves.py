@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import reduce
 
 from msgspec.structs import replace
 
 from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
+    ActiveBrokerError,
     Cause,
     InvalidFilter,
     InvalidOption,
@@ -46,7 +48,13 @@ from activebroker.directory.topology.names import (
     source_named,
     supplier_named,
 )
-from activebroker.directory.topology.parts import CONSUMER, SPARK, SUPPLIER, PlacedOutlet
+from activebroker.directory.topology.parts import (
+    CONSUMER,
+    FIXED_PLACES,
+    SPARK,
+    SUPPLIER,
+    PlacedOutlet,
+)
 from activebroker.directory.topology.pools import pool_with
 from activebroker.directory.topology.recovery_records import NoCheckpoint, Refusals
 from activebroker.directory.topology.roles import Log, Partitioned, Sink
@@ -67,6 +75,7 @@ from derivation.protocol import Finish, Outcome, PartyLost, Prepared, Refused, S
 from derivation.story import held_up_by
 
 NOT_COPIED = "its state was not copied ahead in time; try again, or with a longer timeout"
+FOLLOWS = "It follows its parent, which is moving."
 
 
 class MoveCoordinator:
@@ -90,6 +99,7 @@ class MoveCoordinator:
         self._checkpoints = checkpoints
         self._teardown = teardown
         self.relays = RelayRemoval(context, wiring, teardown)
+        self.followers: dict[Derived, float] = {}  # see `followers.py`; each with its next attempt
 
     def before_its_turn(self, body: Move, then: Callable[[], None], done: Done) -> None:
         """Copy a large state to a move's destination, and call `then`, which queues the move. If
@@ -283,9 +293,12 @@ class MoveCoordinator:
         `why` is the reason that status shows, and `relieves` names the supplier that the move
         relieves, if any; see `Placement`.
         """
+        yield from self._displace(step, Move(step.name, to, self._me, patience), why, relieves)
+
+    def _displace(self, step: Derived, body: Move, why: str, relieves: str = "") -> Change[None]:
         asked, at = step.placement.asked, step.at
         try:
-            yield from self._move(step, Move(step.name, to, self._me, patience))
+            yield from self._move(step, body)
         finally:
             step.placement.asked = asked
             if step.at != at and not step.closed:
@@ -330,8 +343,53 @@ class MoveCoordinator:
             channel.placement.asked, channel.placement.relieves = body.to, ""
             self._checkpoints.accept(channel.name)  # it may have waited to be at its suppliers
             return None
-        yield from self.move_to(channel, nodes, engine, body)
+        yield from self._move_together(channel, nodes, engine, body)
         return None
+
+    def _move_together(
+        self, step: Derived, nodes: list[str], engine: str, body: Move
+    ) -> Change[None]:
+        """Move a step with the filters beside it. Those go first, to a place of their own, so the
+        step stays if the destination refuses one of them. They end beside it in either case."""
+        beside = [e for e in self._graph.children(step) if e.at == SUPPLIER and not e.closed]
+        device_filters.check_leaving(self._context, step)
+        to = next((each for each in (body.to, step.at) if each not in FIXED_PLACES), CONSUMER)
+        try:
+            for child in beside:
+                yield from self._displace(child, replace(body, channel=child.name, to=to), FOLLOWS)
+                yield from self._check_whole(step)
+            if beside:  # suppliers may have come or gone meanwhile
+                nodes, engine = self._destination(step, body)
+            yield from self.move_to(step, nodes, engine, body)
+        except MovePending:
+            raise
+        except ActiveBrokerError:
+            yield from self._rejoin(step, beside, body)
+            raise
+        finally:
+            self.followers.update(dict.fromkeys(beside, 0.0))
+        yield from self._rejoin(step, beside, body)
+
+    def _rejoin(self, step: Derived, beside: list[Derived], body: Move) -> Change[None]:
+        """Put filters beside a step again, as far as that is possible now."""
+        with suppress(ActiveBrokerError):  # `Followers` continues
+            for child in beside:
+                yield from self._check_whole(step)
+                is_settled = not (step.placement.returning or step.is_at_readers or step.stopped)
+                if child.at != SUPPLIER and is_settled and not child.closed:
+                    back = replace(body, channel=child.name, to=SUPPLIER)
+                    yield from self._displace(child, back, "")
+
+    def _check_whole(self, step: Derived) -> Change[None]:
+        """Handle the losses since the last move. Raise MoveInterrupted if there were any, since
+        filters may have restarted at other places."""
+        if (yield from self._queue.catch_up()):
+            raise MoveInterrupted(
+                f"A process was lost while channel {step.name!r} moved with the filters beside it. "
+                "They run where they are now: move again.",
+                cause=Cause.PROCESS_LOST,
+                channel=step.name,
+            )
 
     def _destination(self, channel: Derived, body: Move) -> tuple[list[str], str]:
         """The nodes and the engine that a move leads to. Raises MoveRefused, UnknownPlace and
@@ -357,10 +415,6 @@ class MoveCoordinator:
         check_place(channel.envelope, channel.parent, body.to)
         if body.to == SUPPLIER:
             nodes = self._supplier_nodes(channel)
-        for child in self._graph.children(channel):
-            if child.at == SUPPLIER and not child.closed:
-                stays = f"Channel {name!r} stays unless you move {child.name!r} first"
-                check(stays, Feature.MOVE, Feature.FILTER_BESIDE, channel=child.name)
         return nodes, engine
 
     def _supplier_nodes(self, channel: Derived) -> list[str]:

@@ -82,16 +82,13 @@ class Reliever:
     def _movable(
         self, parent: Channel, node: str, is_due: Callable[[Envelope], bool]
     ) -> list[Derived]:
-        """Return the filters to move off a supplier's node, downstream ones first: those that
-        `is_due` selects, with the filters beside them. A filter stays if one beside it cannot
-        move."""
+        """Return the highest filters at a supplier's node that `is_due` selects. Each takes the
+        filters beside it along, so it stays if one of those may not be moved."""
         steps = []
         for child in self._beside(parent):
             if node in dict(child.places):
-                goes = is_due(child.envelope)
-                below = self._movable(child, node, (lambda _: True) if goes else is_due)
-                is_free = set(self._beside(child)) <= set(below)
-                steps += [*below, child] if goes and is_free and self._may(node, child) else below
+                goes = is_due(child.envelope) and self._may(node, child)
+                steps += [child] if goes else self._movable(child, node, is_due)
         return steps
 
     def _beside(self, parent: Channel) -> list[Derived]:
@@ -105,7 +102,8 @@ class Reliever:
             return False
         member = member_of(node)
         is_own = member in ("", step.envelope.author)
-        return is_own or self._context.invited[member].may(ADMIN, step.name)
+        is_allowed = is_own or self._context.invited[member].may(ADMIN, step.name)
+        return is_allowed and all(self._may(node, each) for each in self._beside(step))
 
     def _broker_for(self, node: str) -> str:
         """Return the broker for a supplier's work: one in its zone if possible, and of those the

@@ -48,7 +48,6 @@ _MISTAKES = (
     Cause.RELAYED,
     Cause.NOT_SERVED,
     Cause.NO_SUPPLIER,
-    Cause.FILTER_BESIDE,
 )
 
 

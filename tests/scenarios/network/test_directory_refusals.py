@@ -73,7 +73,6 @@ REFUSALS: list[tuple[Ask, type[ActiveBrokerError], str]] = [
     (lambda s: s.move("x", "atlanta"), InvalidFilter, "is not derived"),
     (lambda s: s.move("x.Count", "atlantis"), UnknownPlace, "Did you mean 'atlanta'"),
     (lambda s: s.move("x.CountAll", "supplier"), InvalidFilter, "cannot run at 'supplier'"),
-    (lambda s: s.move("x.Few", "atlanta"), MoveRefused, "move 'x.Few.Count' first"),
     (lambda s: s.ask("east", Offload("x", "B", "atlanta", 9.0)), UnknownPlace, "no supplier 'B'"),
     (lambda s: s.ask("east", Offload("x", "A", "atlantis", 9.0)), UnknownPlace, "no broker"),
     (

@@ -8,7 +8,6 @@ import pytest
 from scene_for_tests import COUNTED, FOUND_LOST, Scene, Sink
 
 from activebroker.core.errors import (
-    MoveRefused,
     MoveRolledBack,
     PayloadRefused,
     Unreachable,
@@ -315,8 +314,6 @@ def test_a_closed_channel_does_not_bind_what_it_was_derived_from(scene: Scene) -
     scene.supplier("east", "A")
     few = scene.derive(Few, "supplier")
     beside = scene.derive(Count, "supplier", few)
-    with pytest.raises(MoveRefused, match=f"move '{beside}' first"):
-        scene.move(few, "atlanta")
     scene.close(beside)
     scene.move(few, "atlanta")
     assert scene.places(few) == ["atlanta"]

@@ -138,11 +138,6 @@ class Scene:
         fabric.apply(shop, at=BROKERS)
         fabric.channel("twice").log(folder / "log", at="atlanta")
 
-    def move_parent(self):
-        parent = self.hits.derive(Counts, at="atlanta")
-        parent.derive(Counts)
-        parent.move("dallas")
-
     def query(self, filter):
         from activebroker.spark import apply
 
@@ -156,7 +151,6 @@ ATTEMPTS = {
     (F.UPGRADE, F.LENT): Scene.upgrade_at_small_device,
     (F.OFFLOAD_ALL, F.RELAY): Scene.offload_twice,
     (F.LOG, F.SIBLINGS): Scene.log_siblings,
-    (F.MOVE, F.FILTER_BESIDE): Scene.move_parent,
     (F.MOVE, F.ABSENT_DEVICE): lambda s: s.move_with_device(Counts, "supplier", "hub"),
     (F.AT_DEVICE, F.SHARED_OBJECTS): lambda s: s.move_with_device(
         having(Counts, n=ab.Shared(0)), "hub", "supplier"

@@ -96,13 +96,6 @@ def test_what_was_handed_over_cannot_come_back_to_the_supplier(
         ask(fabric, move(SUPPLIER))
 
 
-def test_what_is_beside_a_filter_moves_before_it(fabric: Fabric, trade: Trade) -> None:
-    below = trade.derive("x.Late.Late", SUPPLIER, trade.late)
-    trade.put(below, "b1")
-    with pytest.raises(MoveRefused, match=r"move 'x\.Late\.Late' first"):
-        ask(fabric, move("b2"))
-
-
 def test_a_fan_out_is_handed_over_once(fabric: Fabric, trade: Trade) -> None:
     trade.offload("b2")
     with pytest.raises(MoveRefused, match=r"to 'b2' already"):

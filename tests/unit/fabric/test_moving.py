@@ -296,13 +296,10 @@ def test_a_shared_filter_does_not_move_to_the_suppliers(channel: ab.Channel) -> 
         derived.move("supplier")
 
 
-def test_what_runs_beside_it_has_to_move_first(channel: ab.Channel) -> None:
+def test_what_runs_beside_it_moves_with_it(channel: ab.Channel) -> None:
     derived = channel.derive(Count, at="atlanta")
     beside = derived.derive(lambda content: content.count > 1, at="supplier", name="beside")
-    with pytest.raises(MoveFailed, match="move 'beside' first"):
-        derived.move("dallas")
     with beside.subscribe(timeout=PATIENCE) as events, channel.supplier("NYSE") as nyse:
-        beside.move("consumer")
         derived.move("dallas")
         nyse.publish_batch(trades(0, 1, 2))
         channel.close()

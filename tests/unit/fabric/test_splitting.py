@@ -89,8 +89,6 @@ def test_what_runs_beside_a_filter_is_beside_it_again(
                 "beside": ("supplier", ["dallas"]),
                 "nearest": ("supplier", ["dallas"]),
             }
-            with pytest.raises(MoveFailed, match="move 'beside' first"):
-                second.move("atlanta")
         channel.close()
         assert [event.content for event in events] == counted(publishing.count)[1:]
 

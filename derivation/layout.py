@@ -1,0 +1,174 @@
+"""What the placer knows of a fabric, and a layout on which it tries moves out.
+
+The cost of a layout is the bytes a second that cross slow links: once for leaving a device, and
+once for entering another zone. Brokers of one zone reach each other for nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from copy import copy
+from dataclasses import dataclass, field
+from math import inf
+
+from derivation.split import MoveTo, parents_first
+
+UNIT = 10**9  # loads are whole numbers of this fraction of a CPU in a layout, so sums are exact
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A broker, or the devices that supply a channel."""
+
+    name: str
+    zone: str = ""
+    limit: float = inf  # CPUs that its steps may use; of devices, at each one
+    is_device: bool = False
+    queue: int = 0  # events that wait there
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A step with its place, and the CPUs that it asks for. It runs at devices only beside its
+    `parent`, if it has one."""
+
+    channel: str
+    at: str
+    load: float = 0.0
+    parent: str | None = None
+    places: tuple[str, ...] | None = None  # to which it may move; None for all brokers
+    loads: Mapping[str, float] = field(default_factory=dict)  # where it is known to differ
+
+    def load_at(self, place: str) -> int:
+        return round((self.load if place == self.at else self.loads.get(place, self.load)) * UNIT)
+
+
+End = str | Place  # a step's channel, or the place of something that does not move
+
+
+@dataclass(frozen=True, slots=True)
+class Stream:
+    """Bytes a second from a source to one of its consumers. The streams of a source share a link,
+    on which they never exceed the source's whole output, `most`."""
+
+    source: End
+    target: End
+    rate: float
+    most: float = inf
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """All that a placement is decided by."""
+
+    places: tuple[Place, ...]
+    steps: tuple[Step, ...]
+    streams: tuple[Stream, ...] = ()
+
+
+class Layout:
+    """Which step is where. Raises ValueError if a place or a channel is named twice."""
+
+    def __init__(self, survey: Survey) -> None:
+        self.places = {each.name: each for each in survey.places}
+        if len(self.places) < len(survey.places):
+            raise ValueError("a broker is named twice")
+        self.steps = {each.channel: each for each in parents_first(survey.steps)}
+        self.at = {name: each.at for name, each in self.steps.items()}
+        self.loads = dict.fromkeys(self.places, 0)
+        self._moved: tuple[str, ...] = ()  # in order
+        self._children: dict[str, list[str]] = {name: [] for name in self.steps}
+        for name, step in self.steps.items():
+            self.loads[step.at] += step.load_at(step.at)
+            if step.parent in self._children:
+                self._children[step.parent].append(name)
+        self._outputs: dict[End, list[Stream]] = {}
+        self._sources: dict[End, dict[End, None]] = {name: {name: None} for name in self.steps}
+        for stream in survey.streams:
+            self._outputs.setdefault(stream.source, []).append(stream)
+            self._sources.get(stream.target, {})[stream.source] = None
+
+    def copy(self) -> Layout:
+        copied = copy(self)
+        copied.at, copied.loads = dict(self.at), dict(self.loads)
+        return copied
+
+    def room(self, place: str, share: float = 1.0) -> float:
+        """The load that a place can take before it has used this share of its limit."""
+        limit = self.places[place].limit
+        return inf if limit == inf else round(share * limit * UNIT) - self.loads[place]
+
+    def here(self, place: str) -> list[str]:
+        """The steps at a place, parents first."""
+        return [name for name, at in self.at.items() if at == place]
+
+    def branch(self, name: str) -> list[str]:
+        """A step and its dependants at its place, dependants first."""
+        below = (each for each in self._children[name] if self.at[each] == self.at[name])
+        return [*(each for child in below for each in self.branch(child)), name]
+
+    def lineage(self, name: str) -> list[str]:
+        """A step, its parent, and so on."""
+        parent = self.steps[name].parent
+        return [name, *(self.lineage(parent) if parent in self.steps else ())]
+
+    def weight(self, group: Iterable[str], place: str) -> int:
+        return sum(self.steps[each].load_at(place) for each in group)
+
+    def allows(self, group: list[str], to: str) -> bool:
+        """Whether these steps may all go to a place, and no step at devices then lacks its parent
+        there."""
+        is_device = self.places[to].is_device
+        for name in group:
+            step = self.steps[name]
+            if to != step.at and (is_device if step.places is None else to not in step.places):
+                return False
+            if is_device and self.at.get(step.parent or "", to) != to and step.parent not in group:
+                return False
+            if self.places[self.at[name]].is_device and not {*self.branch(name)} <= {*group}:
+                return False
+        return True
+
+    def move(self, group: Iterable[str], to: str) -> None:
+        for name in group:
+            self.loads[self.at[name]] -= self.steps[name].load_at(self.at[name])
+            self.loads[to] += self.steps[name].load_at(to)
+            self.at[name], self._moved = to, (*self._moved, name)
+
+    def moves_from(self, earlier: Layout) -> tuple[MoveTo, ...]:
+        """The moves that lead here: those to brokers, and then those to devices, parents first."""
+        names = [e for e in dict.fromkeys(self._moved) if self.at[e] != earlier.at[e]]
+        near = {each for each in names if self.places[self.at[each]].is_device}
+        names = [*(e for e in names if e not in near), *(e for e in self.at if e in near)]
+        return tuple(MoveTo(each, self.at[each]) for each in names)
+
+    def cost(self, around: Iterable[str] | None = None, shares: bool = True) -> float:
+        """The bytes a second on slow links: all, or those that depend on some steps' places.
+        Unless it `shares`, each stream counts as if it had a link of its own."""
+        near = self._outputs if around is None else (e for s in around for e in self._sources[s])
+        return sum(self._cost_of(each, shares) for each in dict.fromkeys(near))
+
+    def added(self, group: list[str], to: str, shares: bool = True) -> float:
+        """By how much a move would raise the cost."""
+        places = [self.places[each] for each in (to, *(self.at[name] for name in group))]
+        if not any(each.is_device or each.zone != places[0].zone for each in places):
+            return 0.0
+        before, earlier = self.cost(group, shares), {name: self.at[name] for name in group}
+        self.at.update(dict.fromkeys(group, to))
+        after = self.cost(group, shares)
+        self.at.update(earlier)
+        return after - before
+
+    def _cost_of(self, source: End, shares: bool) -> float:
+        here, streams = self._place_of(source), self._outputs.get(source, ())
+        links: dict[str | None, float] = {}  # by the zone that it enters; None for a device's own
+        for stream in streams:
+            there = self._place_of(stream.target)
+            if here.name != there.name:
+                for link in [None] * here.is_device + [there.zone] * (there.zone != here.zone):
+                    links[link] = links.get(link, 0.0) + stream.rate
+        most = max((max(e.most, e.rate) for e in streams), default=0.0) if shares else inf
+        return sum(min(most, rate) for rate in links.values())
+
+    def _place_of(self, end: End) -> Place:
+        return end if isinstance(end, Place) else self.places[self.at[end]]
