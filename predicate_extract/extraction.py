@@ -38,7 +38,9 @@ from predicate_extract.report import Extraction, FieldUse, Reason, Weaken
 if TYPE_CHECKING:
     import pyarrow as pa
 
+#: Levels of `and` and `or` that the analysis extracts. The filter gets a weaker predicate.
 MAX_DEPTH = 100
+#: Steps in which the analysis simplifies a predicate. The filter gets a weaker predicate.
 MAX_WORK = 500_000
 """Of simplifying, for one filter: a few seconds. 950 searches for substrings need most of it."""
 

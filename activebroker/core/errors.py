@@ -27,7 +27,10 @@ TEXT = 4000  # characters of a message
 
 
 class Cause(StrEnum):
-    """Values of an error's `cause`, each with the `details` that come with it."""
+    """Values of an error's `cause`, each with the `details` that come with it.
+
+    The cause of a gap has a comment that begins with `#:`, for docs/reference/gaps.md.
+    """
 
     # Processes
     PROCESS_LOST = "process_lost"  # `node` has died or left, or is declared dead
@@ -44,6 +47,8 @@ class Cause(StrEnum):
     NOT_FINALIZED = "not_finalized"  # a feature needs `protocol`: run `activebroker finalize`
     CANNOT_LISTEN = "cannot_listen"  # at `address`
     # Data directories
+    #: A spool has returned from another fabric, which acknowledged these events. Filters with state
+    #: at the device report `state_lost`. To prevent it: give all brokers the same `--join`.
     OTHER_FABRIC = "other_fabric"  # another fabric has a directory, a program, or a spool's events
     NEWER_FORMAT = "newer_format"  # a later release has written `path`
     NO_MAJORITY = "no_majority"  # too few directories are there, or can be written
@@ -70,41 +75,118 @@ class Cause(StrEnum):
     # Ends of channels and subscriptions. `channel` is the one whose filter is not recovered.
     CLOSED = "closed"
     LEASE_EXPIRED = "lease_expired"
+    #: A union or join has restarted without the last events of a closed parent. To prevent it:
+    #: close a parent when its backlog has passed.
     LOST_WHILE_CLOSING = "lost_while_closing"
     LOST_WHEN_STOPPED = "lost_when_stopped"  # an error had stopped the filter or relay before
     NO_CHECKPOINT = "no_checkpoint"
     QUARANTINE = "quarantine"  # its budget of deaths is used up
     NO_PLACE = "no_place"  # no process that may run it has taken it
+    #: Another fabric has taken a store's URL from a silent writer. To prevent it: give each log its
+    #: own URL.
     LOG_TAKEN = "log_taken"  # another fabric writes the log in its store
     # Gaps
-    SLOW_CONSUMER = "slow_consumer"  # `when_slow` has dropped the events
-    CONSUMER_AWAY = "consumer_away"  # the subscription's process was cut off from the fabric
-    SUPPLIER_AWAY = "supplier_away"  # the supplier's process was
-    LETTERS_DROPPED = "letters_dropped"  # the events have failed, and their letters are not kept
-    FILTER_CHANGED = "filter_changed"  # the events met another version than they were sent to
-    TABLE_CHANGED = "table_changed"  # they may meet other rows than before a recovery
-    FILTER_STOPPED = "filter_stopped"  # the events came while the filter was stopped
-    FILTER_REPAIRED = "filter_repaired"  # new code has repeated events whose results had left
-    STATE_UNSAVED = "state_unsaved"  # the filter continues without a state that it could not save
-    STATE_LOST = "state_lost"  # by a filter at a supplier that has lost the fabric, or is away
-    OUTPUT_LOST = "output_lost"  # such a filter could not deliver it
-    INPUT_LOST = "input_lost"  # a recovered filter could not get the events again
-    SPOOL_FULL = "spool_full"  # `when_full` has dropped the events before their acknowledgement
-    EVENT_REFUSED = "event_refused"  # a small device's records do not fit the channel's type
-    SPOOL_REPLACED = "spool_replaced"  # a copied or superseded spool sends its backlog again
-    SPOOL_LOST = "spool_lost"  # a site's sink has lost its spool, with any backlog in it
-    REPLAY_DIFFERS = "replay_differs"  # from the output of a log that a sink has written before
-    SOURCE_CHANGED = "source_changed"  # a source's input was removed or changed before its commit
-    RESTORED = "restored"  # the fabric has returned to a backup
-    SINK_ENDED = "sink_ended"  # a sink was lost or removed before it had written them
-    SWITCHED = "switched"  # the two channels of a switch do not meet at one event
-    RETENTION = "retention"  # a log has dropped events since the time that was asked for
-    LOG_CLOSED = "log_closed"  # the log of a consumer group was closed, and took no events then
-    OVERTAKEN = "overtaken"  # a numbered batch came after one with a higher number
-    PARENT_CLOSED = "parent_closed"  # a join has ended with one parent, and another had more
-    KEY_FORGOTTEN = "key_forgotten"  # the events are older than the keys that `Deduplicate` has
-    DISCONTINUITY = "discontinuity"  # a receiver's offsets do not join, and nobody has said why
-    SEVERAL = "several"  # gaps with different causes were merged
+    #: `when_slow` has dropped the events. To prevent it: use `"block"`.
+    SLOW_CONSUMER = "slow_consumer"
+    #: A subscription's process, or a configured sink's broker, was cut off from the fabric. Dead
+    #: letters that are replayed without a consumer have this cause too. To prevent it: log the
+    #: channel.
+    CONSUMER_AWAY = "consumer_away"
+    #: A supplier was cut off when a subscriber came or switched. Or it was closed, and another
+    #: process took its name before it could resend. To prevent it: use a spool.
+    SUPPLIER_AWAY = "supplier_away"
+    #: Dead letters have exceeded their space on disk. To prevent it: replay or discard them.
+    LETTERS_DROPPED = "letters_dropped"
+    #: The events met another version of a filter than they were sent to. Or a supplier that was
+    #: declared dead selected them by an old predicate. A version that comes while a device is away
+    #: begins after the events whose results have left that device; the range is a gap if only some
+    #: subscribers have those results. To prevent it: upgrade while all suppliers are present, and
+    #: widen a predicate before you narrow it.
+    FILTER_CHANGED = "filter_changed"
+    #: The events may meet other rows of a table than before a recovery. Or a supplier that was
+    #: declared dead selected them by old keys. To prevent it: change the table while all suppliers
+    #: are present.
+    TABLE_CHANGED = "table_changed"
+    #: The events were not retained for a stopped filter. To prevent it: use `keep=True` and a data
+    #: directory, and repair the filter in time; or let it read a log.
+    FILTER_STOPPED = "filter_stopped"
+    #: New code has repeated events whose results had left. To prevent it: set
+    #: `deterministic = False`.
+    FILTER_REPAIRED = "filter_repaired"
+    #: A filter continues without a state that it could not pickle. The value was reported once on
+    #: `channel.errors`, and the filter took no more checkpoints. To prevent it: test the filter
+    #: with `check_snapshots`.
+    STATE_UNSAVED = "state_unsaved"
+    #: A filter at a supplier has lost its state with the fabric, or its state has stayed at a small
+    #: device. Without data directories, the partitioner of a filter on several brokers can be such
+    #: a filter. To prevent it: use a spool, close the device first, or run the filter at a broker.
+    STATE_LOST = "state_lost"
+    #: A filter at a supplier has lost the fabric before it could deliver its output. To prevent it:
+    #: use a spool, or run the filter at a broker.
+    OUTPUT_LOST = "output_lost"
+    #: A recovered filter could not get the events again. Consumers get all results of later events;
+    #: at a join or a filter on several brokers, the gap has no known end and may include those. If
+    #: a supplier dies with its filter, its state stays at the checkpoint, and the output of
+    #: `on_end` is dropped if consumers have later output. If it dies with a partitioner, only some
+    #: key groups may have its last events: a filter that spans suppliers waits 8 s for it, and
+    #: after that these events can become dead letters although some have had their effect. To
+    #: prevent it: log the input, and derive with `since=`.
+    INPUT_LOST = "input_lost"
+    #: `when_full` has dropped the events before their acknowledgement. If they had been sent, and
+    #: both the device and a filter's broker are then lost, `input_lost` follows. To prevent it: use
+    #: `"block"`, or raise `max_bytes`.
+    SPOOL_FULL = "spool_full"
+    #: A small device's records do not fit the channel's type. To prevent it: correct them, and
+    #: publish them again from `supplier.refused`.
+    EVENT_REFUSED = "event_refused"
+    #: A copied, restored or superseded spool may have sent its backlog again. To prevent it: do not
+    #: copy spools.
+    SPOOL_REPLACED = "spool_replaced"
+    #: A site's sink has lost its spool, with any events that the hub had not acknowledged. To
+    #: prevent it: give the site's broker a data directory that lasts.
+    SPOOL_LOST = "spool_lost"
+    #: A log was filtered again after a restart, with other results than a sink has written. The
+    #: sink writes the output of all new events, but may write past output again, or skip output
+    #: under an old header. It writes the whole replay again below a filter with
+    #: `deterministic = False`; also below one that reads a table or was upgraded, unless all
+    #: filters below the log only select or map single events. To prevent it: use data directories.
+    REPLAY_DIFFERS = "replay_differs"
+    #: A file, object or Kafka topic was removed, changed or packed into an unreadable archive
+    #: before its records were committed. To prevent it: remove input only after `source.wait()`,
+    #: and keep more rotations.
+    SOURCE_CHANGED = "source_changed"
+    #: The fabric or a log has returned to a backup. A sink skips the results of events that it has
+    #: written, even if other code made them. It writes the results of windows and patterns again,
+    #: and those of files and objects that a source found after the backup. Sinks, and the logs of
+    #: derived channels, may repeat the results of suppliers that closed after the backup; the gap
+    #: then has `repeated`.
+    RESTORED = "restored"
+    #: A sink was lost, removed or replaced before it had written the events. To prevent it: run the
+    #: sink at a broker, and repair it before you remove it.
+    SINK_ENDED = "sink_ended"
+    #: The two channels of a switch do not meet at one event. The old filter may have held output,
+    #: or an aligned filter got events out of time order. To prevent it: use `upgrade`.
+    SWITCHED = "switched"
+    #: A log or a spool has deleted events since the time of `since=`. To prevent it: let it keep
+    #: more.
+    RETENTION = "retention"
+    #: The log of a consumer group was closed and made again, and took no events meanwhile. To
+    #: prevent it: change a log's options without closing it.
+    LOG_CLOSED = "log_closed"
+    #: A new numbered batch came after one with a higher number. To prevent it: publish batches in
+    #: the order of their numbers.
+    OVERTAKEN = "overtaken"
+    #: A join has ended with one parent while another had more to give. To prevent it: declare the
+    #: join in a pipeline.
+    PARENT_CLOSED = "parent_closed"
+    #: `Deduplicate` has forwarded events that are older than the keys that it remembers. To prevent
+    #: it: give it `time=`, or a longer `within`.
+    KEY_FORGOTTEN = "key_forgotten"
+    #: A receiver's offsets do not join, and no failure explains why. This is a fault of
+    #: activebroker: please report it.
+    DISCONTINUITY = "discontinuity"
+    #: Gaps with different causes were merged.
+    SEVERAL = "several"
     # Requests that are never carried out
     IS_LOG = "is_log"
     NOT_PORTABLE = "not_portable"  # the source or sink is bound to its machine or process

@@ -7,8 +7,12 @@ import re
 import sys
 
 LETTERS_URL = "dead-letters:"  # and a channel's name: the source of a feed
+#: Bytes of UTF-8 in the name of a channel, supplier, zone or `derive_each` filter. `InvalidName` is
+#: raised. Generated names are shortened with a hash.
 LONGEST_NAME = 1024
-LONGEST_NODE_NAME = 255  # of a broker or another process: ZeroMQ routes by it
+#: Bytes in the name of a broker or another process. `InvalidName` is raised, since ZeroMQ routes by
+#: that name.
+LONGEST_NODE_NAME = 255
 PARTIAL = "PartialAggregate"  # ends the name of a channel of partial results, before a number
 MEMBER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _OF_SHARD = re.compile(rf"^.*?\.{PARTIAL}/\d+of\d+/")

@@ -1,6 +1,7 @@
 """How long one party waits for another, in seconds.
 
-Polling intervals and back-off stand beside the code that they pace.
+Polling intervals and back-off stand beside the code that they pace. These comments are the table
+of timeouts in docs/reference/limits.md.
 """
 
 # A program's calls
@@ -25,6 +26,7 @@ CONNECT_TIMEOUT = 10.0  # to reach a fabric
 JOIN_TIMEOUT = 60.0  # for its directory to answer, which may wait for a frozen process
 ADVERTISED_ADDRESS_TIMEOUT = 3.0  # for an advertised address to accept a connection
 NAME_CLAIM_TIMEOUT = 5.0  # for the directory to say whether a name is free
+#: The broker exits if that fabric does not admit it.
 BROKER_REJOIN_TIMEOUT = 60.0  # in which a broker tries to join a fabric that answers
 FOUNDER_TURN_TIMEOUT = 5.0  # for a broker to found a fabric, before the next one does
 DIRECTORY_PROBE_TIMEOUT = 3.0  # for the directory to show that it works
@@ -38,9 +40,16 @@ PING_TIMEOUT = 3.0  # for one answer to `activebroker ping`
 HEARTBEAT, LONGEST_HEARTBEAT = 1.0, 3600.0  # between the frames of an idle link: default, bound
 OVERDUE_TIMEOUT = 30.0  # with a longer heartbeat: for one that is due, or for an acknowledgement
 DISTANT_TIMEOUT = 5.0  # for a report, or a late heartbeat, over a link that may be slow
+#: A broker whose IP address refuses connections is declared dead after 2 to 3 s, but not one behind
+#: a host name or proxy. A death on the machine of the directory's leader is noticed at once. If the
+#: directory's broker runs filters in threads, the only other broker gets the full time, so that it
+#: can come back. A directory that is suspended, overloaded or without a majority counts that time
+#: against nobody: key holders on its machine wait 60 s for it while its brokers live, and other
+#: members leave and rejoin, which counts against no filter.
 LOST_AFTER = 10.0  # of silence before a peer is declared dead
 SUSPICION_LEAD = 3.0  # before that, a consumer's absence is stored
 QUIET_AFTER = 1.5  # of silence before a peer is probed; more than a heartbeat interval
+#: Copies of the directory that are only partitioned keep all state meanwhile.
 MAJORITY_TIMEOUT = 600.0  # that a voter waits for a majority
 LEADER_STEP_DOWN_TIMEOUT = 3.0  # after which a leader without a majority steps down
 CANDIDATE_PROBE_TIMEOUT = 3.0  # for a node to answer before it is given a recovered filter
@@ -69,6 +78,7 @@ CALL_DRAIN_TIMEOUT = 20.0  # that a move waits for calls it can repeat; less tha
 # Event time
 PROGRESS_INTERVAL = 0.2  # at most this long, a supplier keeps its progress from a filter
 SUPPLIER_RETURN_TIMEOUT = 30.0  # that a supplier holds a watermark back after it was lost
+#: The wait is then logged, and the watermark advances without that parent.
 PARENT_TIMEOUT = 30.0  # that events wait for a parent of a join that has had no supplier
 REFUSAL_SECONDS = 75.0  # that the status shows a refused device, which tries twice in that time
 FORGET_SILENCE = 20.0  # that a small device is silent before it can be forgotten
@@ -79,12 +89,17 @@ REVIEW_TIMEOUT = 2.0  # for each hop of the events on their way to a filter that
 
 # After a restart
 BROKER_RETURN_TIMEOUT = 3.0  # that a filter waits for its broker
+#: Relays are not stored: suppliers resend to their subscribers directly, and trees and routes grow
+#: again after this time. Call `offload` again if you need its relay.
 PROGRAM_RETURN_TIMEOUT = 8.0  # and for programs, which try to join every 5 s
 MEMBER_RETURN_TIMEOUT = 8.0  # that partitions wait for the members of their group
 # That a supplier waits for its former subscribers: less than CLOSE_TIMEOUT, and more than the time
 # between two attempts to join.
 SUBSCRIBER_RETURN_TIMEOUT = 8.0
+#: Without data directories, consumers of a derived channel or log whose creating process is gone
+#: then get `UnknownChannel`.
 CHANNEL_RETURN_TIMEOUT = 10.0  # that a program waits for what other programs restore
+#: Without data directories, the filter is then restored at another broker.
 RESTORED_BROKER_TIMEOUT = CHANNEL_RETURN_TIMEOUT / 2  # that a restored filter waits for its broker
 SLOW_STORE = 2.0  # for a log's object store to answer; then the status says so
 STORE_OPEN_TIMEOUT = 0.8 * ORDER_TIMEOUT  # to open a log there, while a user waits
@@ -96,6 +111,7 @@ LOG_LOCK_TIMEOUT = 3.0  # for a log's previous writer to end
 CLOSE_TIMEOUT = 10.0  # that closing takes if no consumer takes anything
 LAST_DEAD_LETTERS_TIMEOUT = 4.0  # of which closing takes half to read dead letters
 CHANNEL_DRAIN_TIMEOUT = 5.0  # that closing blocks other requests, for the filters above
+#: Filters whose broker dies are recovered meanwhile. After that, their consumers get `Unreachable`.
 CLOSING_GRACE = 30.0  # that a channel stays open while its filters work off their backlog
 CLOSING_STALL_TIMEOUT = 0.5  # and while none of them is busy
 CLOSED_TABLE_TIMEOUT = 10.0  # that a closed table is kept after a closed reader has asked for it
@@ -103,7 +119,10 @@ UNREPEATED_VERSIONS_TIMEOUT = 600.0  # that versions of tables wait for a lost s
 DEPARTURE_TIMEOUT = 5.0  # before a node leaves a lost fabric, whatever is under way
 SOURCE_STOP_TIMEOUT = 8.0  # that a stopping source waits for acknowledgements
 WORKER_CLOSE_TIMEOUT = 2.0  # that the end of a node waits for sources, sinks, logs and workers
+#: A second signal ends the wait. A filter that has not moved stops at a last checkpoint, and
+#: resumes from that.
 EVACUATION_TIMEOUT = 20.0  # for a stopping broker's filters to move; the others are recovered
+#: The broker logs a warning if a last checkpoint is not stored by then, as when a consumer is away.
 BROKER_LEAVE_TIMEOUT = 3.0  # to leave on SIGTERM, which SIGKILL often follows
 
 # Pools

@@ -65,12 +65,18 @@ class KeyedFilter(FIFOFilter[T_contra]):
     a `time`, it gets their events in time order.
 
     `lateness` and `ttl` are timedeltas, or numbers: of seconds, or in the unit of a numeric `time`.
+
+    Keys are compared as Python compares them, which matters for a local timestamp. In the hour that
+    repeats when daylight saving ends, the two 02:15 are one key, and equal no time of another zone.
+    Let a `key` method return UTC. Windows and `IntervalJoin` compare instants.
     """
 
     key: Any = None
     time: ClassVar[str | None] = None
     lateness: ClassVar[Span | None] = None
     ttl: ClassVar[Span | None] = None
+    #: Keys of one stream in memory, unless `max_keys` is set. The event of a further key is skipped
+    #: and reported.
     max_keys: ClassVar[int] = 1_000_000
 
     # If not 0, the `ttl` counts from the stream's newest time. While there is room, a key stays

@@ -18,6 +18,8 @@ HEAD_SECONDS = 10.0
 STALL_SECONDS = 60  # for which a client may take nothing
 # A load balancer answers 502 if the port closes an idle connection first. Google Cloud's
 # keep one for 600 s.
+#: The time for which a connection to the HTTP port may be idle. The port closes it. A port that has
+#: no room for a new connection closes the one that has been idle for longest.
 KEEP_ALIVE_SECONDS = 620
 BACKLOG = 2048
 

@@ -50,19 +50,26 @@ _FILTERS = {
 }
 _TIMES = {"watermark": "watermark", "waiting_events": "watermark_waiting_events"}
 
+# With its comments, this is the table of docs/reference/metrics.md.
 MEANINGS = {
+    # Channels. The labels are `broker` and `channel`. A filter, log or sink counts under its own
+    # channel.
     "suppliers": "Open suppliers, and partitions of sources.",
     "published_events_total": "Events that suppliers and sources have published.",
     "published_bytes_total": "Their bytes.",
     "backpressure_seconds_total": "Time for which suppliers could not send, summed over them.",
+    #: Each hop tests them again, and counts them whether or not they pass.
     "offered_events_total": "Events that met a subscriber's predicate, once for each subscriber.",
     "offered_bytes_total": "Their bytes.",
     "sent_events_total": "Offered events that were sent, once for each subscriber.",
+    #: Framing, and sharing between subscribers, do not count.
     "sent_bytes_total": "Their bytes.",
     "subscriptions": "Open subscriptions.",
+    #: They count whether or not they were read.
     "delivered_events_total": "Events that have arrived at subscriptions.",
     "filters": "Running filters, logs and sinks.",
     "filter_input_events_total": "Events that the filter has taken.",
+    #: The others ran on columns.
     "filter_python_events_total": "Input events that the filter's Python saw.",
     "filter_output_events_total": "Events that the filter has forwarded.",
     "filter_failed_events_total": "Input events on which the filter raised, or that were late.",
@@ -79,19 +86,25 @@ MEANINGS = {
     "filters_blocked": "Filters and relays with work that wait for a slow subscriber.",
     "checkpoints_total": "Checkpoints that were stored.",
     "checkpoint_age_seconds": "Time for which input has waited for the next checkpoint; 0 if idle.",
+    #: There is none for `channel="(other)"`.
     "watermark": "The watermark, in seconds since 1970, or in the unit of a numeric time field.",
     "watermark_waiting_events": "Events that wait for the watermark.",
     "log_size_bytes": "Size of the log's segments.",
     "log_events": "Events that the log keeps.",
     "log_reader_lag_events": "Events that the log has not yet sent to its slowest reader.",
     "log_failing": "1 while the log cannot be written.",
+    # Consumer groups. The labels are `group` and the log's `channel`.
     "group_lag_events": "Events after the commit of a consumer group or named subscription.",
     "group_dropped_events": "Uncommitted events that retention has dropped.",
     "group_members": "Members of the group.",
+    # Sources and sinks. The labels are `connector`, `kind` and `channel`.
+    #: The label is `state`.
     "connector_state": "1, with the state of a source or sink as a label.",
+    #: They count from its start at its present place.
     "connector_records_total": "Records that a source has read, or a sink has written.",
     "connector_failed_records_total": "Bad records of a source, or events that a sink refused.",
     "connector_lag_records": "Records that a source has yet to read, if it knows.",
+    # Devices, actors and gaps. The label is `channel`.
     "devices": "Suppliers with a spool, open or absent.",
     "absent_devices": "Suppliers with a spool that are away.",
     "device_absence_seconds": "The longest absence of a device.",
@@ -100,24 +113,36 @@ MEANINGS = {
     "actors": "Actors of the filter's RayPlace.",
     "wanted_actors": "Actors that it should have; more than it has while they start.",
     "filter_lag_seconds": "How long events wait for a filter whose actors follow the load.",
+    #: The label is `cause`.
     "scaling_decisions_total": "Changes of its actors, and reasons against one, by cause.",
+    #: A channel without any has no series.
     "gaps": "Gaps that were reported for the channel: events may be missing or repeated.",
+    # The fabric
     "brokers": "Brokers in the fabric.",
+    #: Each HTTP port is a program.
     "programs": "Other processes in the fabric.",
     "silent_processes": "Processes that did not answer this scrape.",
     "channels": "Channels, with hidden and recently closed ones.",
     "unplaced_filters": "Filters that wait for a place to run.",
     "directory_copies": "Living copies of the directory.",
+    #: The label `state` is `current`, also while a write is under way, `behind` after 3 s,
+    #: `failing` or `absent`.
     "data_directories": "Data directories, by state.",
     "data_writable": "1 while a majority of the data directories works.",
     "moves_in_progress": "Moves and offloads in progress.",
+    #: The label is `outcome`.
     "moves_total": "Moves and offloads that have ended, by outcome.",
+    #: The label is `kind`.
     "deaths_total": "Brokers and programs that were declared dead.",
+    # Each port
+    #: The label is `version`.
     "build_info": "1, with the release as a label.",
     "ready": "1 while /readyz succeeds.",
     "directory_up": "1 if the directory has answered this scrape.",
+    #: The label is `code`.
     "http_requests_total": "Responses of the HTTP port, by status.",
     "http_streams": "Open event streams and WebSockets.",
+    #: They count when the client reaches the gap.
     "http_dropped_events_total": "Events that were dropped for slow HTTP clients.",
 }
 

@@ -11,8 +11,16 @@ from activebroker.events import TypeDescription
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, Request
 from derivation.protocol import Count, Message
 
-MOST_LETTERS, MOST_BYTES = 10_000, 16 << 20  # that a channel keeps in memory
-MOST_STORED_BYTES = 1 << 30  # that it keeps on disk besides, with a data directory
+#: Dead letters that a channel keeps in memory. The oldest are dropped and counted, or go to a data
+#: directory. A place that has sent so many adds at most 100 letters and 128 KiB a second, or 1 MiB
+#: with a data directory; the channel still counts every failure.
+MOST_LETTERS = 10_000
+#: Bytes of dead letters that a channel keeps in memory. The oldest are dropped and counted, or go
+#: to a data directory.
+MOST_BYTES = 16 << 20
+#: Further dead letters of a channel in a data directory. The oldest are dropped, with the gap
+#: `letters_dropped`.
+MOST_STORED_BYTES = 1 << 30
 MOST_FED_BYTES = 128 << 20  # that it keeps in memory while a sink has yet to write some
 SEGMENT, BLOCK_PREFIX = "letter segment", "letters-"  # the kind of those records; their blocks
 PAGE_LETTERS, PAGE_BYTES = 1000, 1 << 20  # that are read, or replayed, at a time

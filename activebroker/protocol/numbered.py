@@ -6,7 +6,9 @@ from __future__ import annotations
 from activebroker.protocol.specs import Offset
 
 BATCHES = (1 << 31) - 1  # streams that a fabric numbers itself are higher
-LAST_BATCH = (1 << 30) - 2  # the offsets of the next would not fit into a message
+#: The number of a batch of `publish_once`. `InvalidName` is raised, since the offsets of the next
+#: batch would not fit into a message.
+LAST_BATCH = (1 << 30) - 2
 
 
 def begin_of(number: int) -> Offset:

@@ -19,8 +19,13 @@ from activebroker.protocol.status import (
 
 OTHER = "(other)"  # stands for all channels that have no counts of their own
 PROGRAMS = ""  # stands for all processes but brokers and their HTTP ports
-MOST_NAMED = 200  # channels with counts of their own, at a node and of all programs
-MOST_MINOR = 100  # from so many on, only channels with suppliers and logs get their own
+#: Channels with metrics of their own, at each broker, at each port, and of all programs together.
+#: The others share `channel="(other)"`, until a channel that has been unused for an hour gives up
+#: its series. As many logs, groups and connectors have series, the failing and lagging ones first.
+MOST_NAMED = 200
+#: Channels of any kind with metrics of their own. Only channels with suppliers, relays or logs are
+#: added.
+MOST_MINOR = 100
 UNUSED = 3600.0  # seconds after which a channel that is not used may lose its counts to another
 
 

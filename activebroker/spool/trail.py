@@ -3,19 +3,26 @@
 A spool cannot tell a hub that has replaced its own from one that has appeared beside it, so it
 serves both. But it notes where it has left each fabric with data directories, and on its return it
 reports what has been acknowledged since.
+
+While there are two fabrics, a restarted process chooses among its addresses the fabric that its
+spool had first, even if those brokers wait for a majority. If none of them answers, it joins the
+second fabric. A small device, or a site's sink, sends to the second fabric if the channel has a
+subscriber there, and a log if it had one. Otherwise it keeps its events, and tries its other ports.
 """
 
 from __future__ import annotations
 
 import re
 
-MOST_FABRICS = 4  # as many as fit into a small device's memo
+#: Fabrics that a spool remembers. It forgets the earliest, since no more fit into a small device's
+#: memo.
+MOST_FABRICS = 4
 # By fabric, in the order of first contact: the first event that was unacknowledged when the
 # supplier left it, or None while the supplier is there.
 Trail = dict[str, int | None]
 OTHER_FABRIC = (
     " The spool was in another fabric before. Unless this one has replaced that, see "
-    '"Two fabrics" in docs/operate/deployment.md.'
+    '"Return to one fabric" in docs/operate/guarantees.md.'
 )
 _ENTRY = re.compile(r"(\w{1,19})(?::([0-9]{1,16}))?", re.ASCII)
 

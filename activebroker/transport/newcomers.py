@@ -15,8 +15,12 @@ try:
 except ImportError:  # a system without limits on files
     resource = None  # type: ignore[assignment]
 
-MOST = 256  # newcomers at once, but no more than a quarter of all files that may be open
-RESERVE = 64  # file descriptors that stay free, but no more than an eighth of all
+#: Connections that are not yet authenticated, but at most a quarter of `ulimit -n`. New ones
+#: replace the oldest.
+MOST = 256
+#: File descriptors that stay free, but at most an eighth of `ulimit -n`. No connection may take
+#: them.
+RESERVE = 64
 TOO_MANY = (  # what a log says that they were
     "closed before the handshake: there are too many, or this process has almost "
     "as many files open as it may (`ulimit -n`)."

@@ -8,11 +8,17 @@ from predicate_extract.algebra.predicate import And, In, Not, Or, Predicate
 from predicate_extract.algebra.terms import Const, Field, Term
 from predicate_extract.errors import PredicateTooLarge
 
+#: Levels of a predicate.
 MAX_DEPTH = 200
+#: Conditions in a predicate.
 MAX_CONDITIONS = 10_000
+#: Fields, constants and functions outside `IN`.
 MAX_TERMS = 50_000
+#: Values in `IN`.
 MAX_VALUES = 250_000
+#: Characters in one constant.
 MAX_CONSTANT = 1 << 20
+#: Characters in a whole predicate.
 MAX_TEXT = 32 << 20
 
 _SHALLOW = 32  # levels that Python's usual limit of nested calls surely allows

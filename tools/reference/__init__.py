@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from tools.reference import api, combinations, commands, errors
+from tools.reference import api, combinations, commands, errors, limits, metrics
 from tools.reference.docstrings import DOCS
 
 MARK = "<!-- Generated from here on, by `uv run python -m tools.reference`. Edit the source. -->"
@@ -30,6 +30,9 @@ PAGES: dict[str, Callable[[], str]] = {
     "combinations": combinations.render,
     "commands": commands.render,
     "errors": errors.render,
+    "gaps": errors.render_gaps,
+    "limits": limits.render,
+    "metrics": metrics.render,
 }
 
 

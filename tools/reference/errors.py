@@ -1,4 +1,4 @@
-"""The page of errors: their classes, and the values of `cause`."""
+"""The pages of errors and of gaps: the classes of errors, and the values of `cause`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 from activebroker.core import errors
 from activebroker.core.combinations import ERRORS, REFUSALS
 from tools.reference.api import PACKAGES, source_of
+from tools.reference.comments import Comments, comments_at
 from tools.reference.docstrings import DOCS, inline, table
 
 
@@ -52,16 +53,29 @@ def _listed(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
 
+def render_gaps() -> str:
+    rows = []
+    for cause, comments in _members():
+        if comments.note:
+            meaning, _, remedy = inline(comments.note).partition(" To prevent it: ")
+            rows.append((f"`{cause}`", meaning, remedy[:1].upper() + remedy[1:]))
+    return table(("Cause", "Meaning", "To prevent it"), sorted(rows))
+
+
 def _causes() -> Iterator[tuple[str, str]]:
-    """The members of `Cause`, with the comments above and beside them in the source."""
+    for cause, comments in _members():
+        if comments.heading:
+            subject, _, remark = comments.heading.partition(". ")
+            yield f"**{subject}**", inline(remark)
+        yield f"`{cause}`", inline(comments.beside) or "see [Causes of gaps](gaps.md)"
+
+
+def _members() -> Iterator[tuple[errors.Cause, Comments]]:
+    """The members of `Cause`, with their comments in the source."""
     lines, found = source_of(errors.Cause.__module__)
     for node in found["Cause"].body:
         if isinstance(node, ast.Assign):
-            if (above := lines[node.lineno - 2].strip()).startswith("# "):
-                subject, _, remark = above[2:].partition(". ")
-                yield f"**{subject}**", inline(remark)
-            comment = lines[(node.end_lineno or node.lineno) - 1].partition("# ")[2]
-            yield f"`{errors.Cause[ast.unparse(node.targets[0])]}`", inline(comment)
+            yield errors.Cause[ast.unparse(node.targets[0])], comments_at(lines, node.lineno)
 
 
 def _causes_by_class() -> dict[str, set[str]]:

@@ -36,7 +36,9 @@ from activebroker.events.columns.nested import ArrayOf, ListOf, Maybe, Struct
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.values import SPELLED, Duration, Either, OneOf, Spelled, TimeOfDay
 
-MOST_LEVELS = 63  # of lists and dataclasses in a field: Arrow writes no more
+#: Levels of lists and dataclasses in a field's type. `EventTypeError` is raised, since Arrow writes
+#: no more.
+MOST_LEVELS = 63
 
 SUPPORTED = (
     "int, float, bool, str, bytes, datetime, Annotated[datetime, Zone('UTC')], date, time, "

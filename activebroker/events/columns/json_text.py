@@ -21,7 +21,9 @@ from activebroker.core.errors import EventRefused
 from activebroker.events.columns.kinds import KIND, Bind, Kind, Misfit, Origin, sketch
 from activebroker.events.columns.scalars import Str, encodable
 
-MOST_DEPTH = 200  # of a value that is published: every reader's stack has room for it
+#: Levels of a JSON value that is published. `EventRefused` is raised, so that every reader's stack
+#: has room.
+MOST_DEPTH = 200
 _MANY = 256  # texts, from which on it pays to handle them as lines
 _LARGEST = 10**4300  # Python reads no integer with more digits
 _EXPECTED = "a JSON value (dict, list, str, int, float, bool or None)"

@@ -16,7 +16,9 @@ TimeUnit = Literal["s", "ms", "us", "ns"]
 
 PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 KEYED_IDLE_TIMEOUT = 2.0  # seconds, of a shared keyed filter that declares no `Watermark`
-MAX_WAITING = 1 << 30  # bytes
+#: Bytes of events that wait for a watermark, unless `max_waiting` is set. Suppliers that are ahead
+#: wait.
+MAX_WAITING = 1 << 30
 
 
 @dataclass(frozen=True, kw_only=True)

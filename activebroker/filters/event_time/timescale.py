@@ -29,7 +29,10 @@ Mask = npt.NDArray[np.bool_]
 
 # Timestamps from these values on mean "never". As the newest time of its stream, it would make all
 # later events late and let all keys expire.
-LAST_YEAR, LAST_NUMBER = datetime(9999, 1, 1), 2**63 - 1
+#: An event time that is a timestamp. From this date on, the event is skipped and reported.
+LAST_YEAR = datetime(9999, 1, 1)
+#: An event time that is a number. From this number on, the event is skipped and reported.
+LAST_NUMBER = 2**63 - 1
 LAST_SECOND = 10**11  # since 1970, it is in the year 5138; as milliseconds, in 1973
 FOR_EVER = 1e12  # seconds: more than the calendar has
 _EXACT = 2**53  # floats have all integers up to here

@@ -21,7 +21,9 @@ PART_SECONDS = 150e-6  # about the fixed time for a subscriber, on a slow machin
 SHORTEST, LONGEST = 0.008, 1.0  # seconds for the rows of a batch; its node does nothing else then
 BUSIEST = 20  # times that a batch takes longer than its CPU time; that clock may be coarse
 PART_BYTES = 64 << 10  # that a batch may have for each subscriber, whose credit is far more
-GROWN_BYTES = 64 << 20  # and at most
+#: Bytes to which a supplier's batches, and so its buffer, grow with many subscribers. `publish`
+#: blocks.
+GROWN_BYTES = 64 << 20
 
 
 def rows_wanted(

@@ -36,7 +36,8 @@ from activebroker.runtime.condition import Condition
 
 BATCH_ROWS = 8192  # single events that become one batch, unless more are `wanted`
 BATCH_BYTES = 1 << 20  # large tables are cut into about this, small ones joined up to this
-ROOM_ROWS = 4 * BATCH_ROWS  # rows that may wait before `put` has to
+#: Events in a supplier's buffer. `publish` blocks.
+ROOM_ROWS = 4 * BATCH_ROWS
 FIRST_ROWS = 64  # rows that may wait while their size is unknown
 LOOK = 0.25  # seconds between looks for the cause of a wait
 _ROWS = attrgetter("num_rows")

@@ -49,6 +49,7 @@ T = TypeVar("T")
 
 Env = tuple[tuple[str, Value], ...]
 
+#: Steps of the analysis through a filter's code. The filter gets a weaker predicate.
 MAX_STEPS = 4_000
 
 

@@ -1,6 +1,7 @@
-"""The reference has every public name, command and error; and how docstrings become pages.
+"""The reference has every public name, command, error and limit; and how docstrings become pages.
 
-Only names are compared, so that rewording a docstring fails no test. `.ci/site` refreshes the text.
+Only names and values are compared, so that rewording a docstring fails no test. `.ci/site`
+refreshes the text.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from importlib.metadata import entry_points
 import pytest
 
 from activebroker import errors
-from tools.reference import MODULES
+from activebroker.observe import findings
+from tools.reference import MARK, MODULES, PAGES
 from tools.reference.api import render
 from tools.reference.commands import commands
 from tools.reference.docstrings import DOCS, markdown
@@ -56,6 +58,27 @@ def test_every_error_and_cause_is_there():
     classes = inspect.getmembers(errors, inspect.isclass)
     wanted = {name for name, cls in classes if issubclass(cls, Exception)} | set(errors.Cause)
     assert not wanted - listed, REMEDY
+
+
+@pytest.mark.parametrize("name", ["gaps", "limits", "metrics"])
+def test_a_table_has_the_names_and_numbers_of_the_code(name):
+    def facts(text):
+        return re.findall(r"^\| `\w+`|\d+", text, re.MULTILINE)
+
+    text = PAGES[name]()
+    assert facts(page(name).partition(MARK)[2]) == facts(text), REMEDY
+    assert not re.findall(r"^\|  \|.*|^\| `\w+` \|  \|.*", text, re.MULTILINE), "add a comment"
+
+
+def test_every_cause_of_a_gap_is_explained():
+    section = inspect.getsource(errors.Cause).split("    # Gaps\n")[1].split("\n    # ")[0]
+    causes = re.findall(r'^    \w+ = "(\w+)"', section, re.MULTILINE)
+    assert causes and not [each for each in causes if f"| `{each}` |" not in page("gaps")]
+
+
+def test_every_kind_of_finding_is_explained():
+    kinds = re.findall(r'Finding\(\s*"(\w+)"', inspect.getsource(findings))
+    assert kinds and not [each for each in kinds if f"`{each}`" not in page("metrics")]
 
 
 @pytest.mark.parametrize(
