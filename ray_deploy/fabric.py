@@ -46,6 +46,19 @@ class RayFabric(Fabric):
     it again, and so does a second call with `detached`: the fabric then keeps its brokers, its key
     and its options. It needs a cluster that this process has not started.
 
+    For a cluster with a token, set RAY_AUTH_MODE=token and RAY_AUTH_TOKEN. Ray runs actors at nice
+    15: on busy machines, start your own cluster with RAY_worker_niceness=0, as this class does.
+    Failures have these outcomes:
+
+    - A broker or its node dies: its filters resume elsewhere, and Ray restarts it if a node fits.
+    - A node is drained: its brokers stop as by `stop_broker`, and Ray restarts them on other nodes.
+      The last broker with the directory stays.
+    - Ray's head is down: the fabric works, but no broker starts or stops. Without a fault-tolerant
+      GCS, Ray ends the brokers after 60 s.
+    - The directory loses its majority: with `data`, the fabric resumes if a majority returns to the
+      same machines. Without, a surviving broker creates a new fabric. If none survives, programs
+      wait for ever unless they have `reconnect=False`.
+
     Raises Unreachable, AccessDenied, UnknownPlace, InvalidOption, MissingExtra.
     """
 

@@ -34,6 +34,9 @@ class Placement:
     fabric that is not replicated is never started again: with it the directory is gone.
 
     `zone` is the broker's zone for routing; it does not choose a node.
+
+    A broker waits up to 10 minutes for the autoscaler. GPUs are tested only as Ray's logical
+    resources, without a device.
     """
 
     node: str | None = None

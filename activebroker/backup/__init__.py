@@ -1,4 +1,4 @@
-"""Backups of a data directory and its broker's logs. See docs/operate/deployment.md."""
+"""Backups of a data directory and its broker's logs. See docs/operate/backup-and-upgrade.md."""
 
 from activebroker.backup.creation import create_backup
 from activebroker.backup.manifest import Manifest, verify_backup

@@ -1,4 +1,8 @@
-"""The cores and memory that this process can use. In a container, `os` reports the host's."""
+"""The cores and memory that this process can use. In a container, `os` reports the host's.
+
+The cores are the least of the CPU affinity and the CPU quotas of the cgroup and all above it, v1 or
+v2, rounded up. They are read when the process starts.
+"""
 
 from __future__ import annotations
 

@@ -66,6 +66,19 @@ class DeadLetter(Failure, frozen=True, dict=True):
     may have had its effect, as when a sink dies during a replay; such a letter is replayed only
     if named explicitly. `projection` names the fields that the event has, if the filter was sent
     only some; else it is None.
+
+    The event is not kept if it exceeds 4 MiB, if the exception came from a hook, or if the event
+    was late for only some of its hopping windows. Nor is it kept if different items of one
+    `flat_map` call have the same shortened `repr`, and only some of them fail.
+
+    A letter is `in_doubt` in three cases:
+
+    - A sink, or a filter at "supplier", is lost during the letter's replay. A device resolves this
+      when it returns.
+    - A filter that lacks `deterministic = False` fails on an event before a recovery, but not after
+      it.
+    - A filter leaves an absent device that has not committed the letter, and the event does not
+      fail again.
     """
 
     number: int = 0
@@ -226,6 +239,13 @@ class DeadLetters(FailureLog):
         A letter whose `projection` lacks a field that is needed now stays as it is, and the call
         raises ReplayFailed after it has replayed the others. So does a letter whose supplier has
         yet to send events again after a recovery, once `timeout` has passed.
+
+        A stopped filter needs an upgrade before it can replay, and a closed channel cannot replay.
+
+        Watermarks downstream do not wait for replayed events, so those are usually late there,
+        unless their window is still open. If a filter on their way holds an event back and forwards
+        it in its call for a letter, that event travels with the letters. It may then be late too,
+        or follow its supplier's later events of the same time.
 
         Raises Closed, and ReplayFailed; it is safe to call this again after an error.
         """

@@ -80,6 +80,16 @@ class Endpoints(Generic[T]):
         With `offload="auto"`, a supplier whose CPU or link cannot keep up hands its filters and its
         fan-out to a broker, and takes them back when it publishes less. The predicates stay.
 
+        A name opens in another process once the results of its last process have arrived. After
+        10 s, or 50 s with data directories, the call raises DeadlineExceeded.
+
+        On a broker, the call returns when each filter below that has a watermark has a checkpoint
+        that counts the new supplier, so that a recovery makes none of its events late. It waits
+        about 3 s at most for a running filter, and 30 s for one that recovers. Sources, suppliers
+        with a spool and those of an embedded fabric do not wait. A supplier that opens, or stops
+        being idle, during a recovery holds the watermark only afterwards, unless `suppliers=` names
+        it.
+
         Raises NameTaken, Closed, InvalidOption, or, on a derived channel, InvalidFilter.
         """
         if offload not in (None, "auto"):
@@ -204,6 +214,14 @@ class Endpoints(Generic[T]):
         sequence numbers of a batch begin at `(number + 1) << 32`. Its stream ends with it, so a
         filter that is not `shared` begins the next with a new instance; with `keep`, it continues
         with its state.
+
+        The call also waits until the batch has arrived at the channel's own subscriptions. A filter
+        processes a batch in one piece, so a large batch delays moves and checkpoints. Without a
+        data directory or a log, repeat all batches after a restart to rebuild the state.
+
+        Below a filter at "supplier", the batch may arrive twice, with the gap `state_lost`: if the
+        publishing process loses the fabric, or if another process repeats the batch and the filter
+        there makes other results.
 
         Raises InvalidName, EventRefused, NameTaken, InvalidOption on a channel with causal order,
         and as `positions` and `Supplier.flush` do; after an error, it is safe to call this again.

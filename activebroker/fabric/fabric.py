@@ -75,7 +75,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
 
     `data` is a directory in which the fabric stores its channels, filters and their state, logs and
     named subscriptions. A fabric that is made with it again resumes from there, also after a crash.
-    That raises DataInUse, DataDamaged and DataUnavailable; see docs/operate/deployment.md.
+    That raises DataInUse, DataDamaged and DataUnavailable; see docs/operate/guarantees.md.
 
     `http` is "HOST:PORT", or an `Http`: this process then serves clients in any language, metrics
     and a live page at `url`. See docs/guide/http.md.
@@ -424,6 +424,8 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
     def stop_broker(self, name: str) -> None:
         """Remove a broker from the fabric and end its process; its filters move to others.
 
+        Its data directory no longer counts for the majority.
+
         Raises UnknownPlace, also if no other broker can take its directory; DeadlineExceeded.
         """
         self._membership.stop_broker(name)
@@ -455,6 +457,32 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         member gets only those rows. The token is not stored, and cannot be shown again. See
         docs/operate/security.md.
 
+        The member's calls and subscriptions end with an error that says "revoked" or "expired", and
+        its processes do not try to join again. Expiry follows the clock of the broker that leads
+        the directory, within a second or two. A name can be invited again, with the same `where`;
+        it keeps its consumer groups.
+
+        A channel that a member derives needs a name that begins with the parent's or the member's
+        name and a dot, or that matches a pattern of its role "derive". A member's timeouts for
+        moves and other changes are capped at 60 s. Unless it is an admin of "*", its status shows
+        only the brokers and the channels on which it has a role, without counters.
+
+        `where` holds for subscriptions, replays of logs, consumer groups and each parent of a
+        filter, wherever that runs. An admin or a broker cannot have one. It applies as follows:
+
+        - Events of a version of the type that lacks one of its fields are denied, as is a `Json`
+          row that lacks one of its keys.
+        - A channel without one of the fields is refused with the cause "right_unfit". So is one
+          whose field cannot equal the constant, as in `id != '7'` for an int. For an enum write
+          `ENUM 'Tier.PAID'`, and for a UUID `str(id)`.
+        - The member gets all events of a channel that it has derived, since they are made of
+          allowed rows. A log of that channel counts as another's channel.
+        - The member gets all dead letters of its own filters, and none of other filters or of
+          sources. When an error stops another's filter, it gets the error's class and cause, but
+          not its message.
+        - Forbidden rows do not advance the watermark of the member's filter. If a supplier may
+          publish only forbidden rows, give the filter an `idle_timeout`.
+
         Raises InvalidOption, NameTaken; AccessDenied without the fabric's key.
         """
         return invitations.invite(self._membership, name, role, channels, expires, where)
@@ -468,13 +496,23 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         own end. Then the processes that still have them are expelled. `expires` is that of the new
         token, as for `invite`; by default never. It also renews a member that has expired.
 
+        After the overlap, an earlier token is refused with the cause "replaced", and a spool keeps
+        its events for a run with the new one. A member that has expired has to derive its channels
+        again.
+
         Raises InvalidOption for an unknown or revoked member; ProtocolError before an upgrade is
-        finalised, or beside a process of release 0.4; AccessDenied without the fabric's key.
+        finalised, or beside an earlier release; AccessDenied without the fabric's key.
         """
         return invitations.replace_token(self._membership, name, overlap, expires)
 
     def revoke(self, name: str) -> None:
         """End a member's token, expel its processes, and close the channels that it has derived.
+
+        It returns when the revocation is stored, which needs a majority of the directory's brokers.
+        The channels below the member's are closed too. Like any close, this waits for moves and
+        recoveries of filters with the same root. Each process stops serving the member when it
+        learns of the revocation; one that is cut off from the directory serves the member until it
+        loses the fabric.
 
         Raises InvalidOption for an unknown member; AccessDenied without the fabric's key; and
         DataUnavailable if the revocation is in force but could not be stored.
@@ -497,6 +535,11 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
 
         Each entry has a `number`, a `time` in seconds since 1970, the `member` and `process` that
         acted, an `action`, its `subject` and a `detail`.
+
+        The log is stored with the directory. It keeps the last 5,000 actions and the last 5,000
+        refusals, and at most 20 refusals of one member in 10 s. Tokens that an HTTP port refuses as
+        unknown, expired or revoked are not in it. The brokers with the directory also log each
+        entry, at the level INFO.
 
         Raises AccessDenied without the fabric's key.
         """

@@ -115,6 +115,27 @@ class FilterHandle:
         `fields` is as for `derive`. "all" stays in force for later versions; a list of fields does
         not.
 
+        The call waits until the filter's backlog is processed, so give it a longer `timeout` or
+        pause the supplier first. If the old code loops on most events, close the channel and derive
+        it again. Rare cases:
+
+        - Events that wait for a watermark meet the new code, also after `reconfigure`. In an
+          `Aggregate`, the old `where` decides whether they count. Other filters report those that
+          only the old predicate wants as the gap `filter_changed`. On several brokers, the gap
+          includes events that come during the change, also in an `Aggregate` whose old `where` has
+          no exact predicate.
+        - After a recovery, a filter changes only when it has had the events again whose results
+          have left. If their source is paused or their device is away, the call fails after its
+          timeout with the cause "held_up". A lost program is awaited for at most 30 s after the
+          recovery; a later change reports its events as the gap `filter_changed`.
+        - Once `derive_each` has a keyed rule with `shared = True` and a `time`, every upgrade has
+          to keep one such rule.
+        - Two costs remain after you upgrade to a version that no longer needs them. A filter that
+          has checkpointed its output before sending it continues to do so. A filter that has
+          stopped the pushdown of its subscribers' predicates continues to stop it.
+        - After a restart without a data directory, the deriving process derives the last version
+          that it knew. That may undo an upgrade by another process.
+
         Raises as `derive` does, ChannelTypeConflict, and UpgradeFailed: then the old filter
         continues with its state, unless the cause is "under_way".
         """

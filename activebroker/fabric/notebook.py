@@ -1,5 +1,9 @@
 """A fabric and a channel as HTML, for notebooks: small, and without an error if the fabric is
-gone."""
+gone.
+
+A fabric shows its first 20 channels with their counts, and a channel its fields, predicate and
+counts. An invited member sees its own channels, without counts.
+"""
 
 from __future__ import annotations
 

@@ -171,6 +171,26 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
         channel's logs, and filters at brokers have a later checkpoint. With a data directory they
         also survive a restart.
 
+        An acknowledged flush also waits until the filters' output is in their logs and sinks. It
+        does not wait for consumers, for filters that read a log, or for the state of filters at
+        "supplier" in a process without a spool. Each call costs a commit for each log and a
+        snapshot for each filter. It fails in these cases:
+
+        - DeadlineExceeded: a log's broker or object store is away, or its disk is full or damaged;
+          or a kept filter has no place. `activebroker status` has the cause.
+        - FilterStopped: a kept filter is stopped, is quarantined or cannot be saved. Upgrade it, or
+          close its channel. With the cause "held_up" the events are retained: flush again, and do
+          not republish.
+        - FilterStopped: a restart has lost output of a filter at "supplier". Use a spool, or run
+          the filter at a broker.
+        - LogUnavailable: a restart without data directories has lost the log, or unacknowledged
+          events in causal order. Call `log` again, and republish.
+        - Either of the last two errors: a failed log or an unplaced filter was closed meanwhile.
+          Republish.
+
+        Once events may have been missed, every later flush raises too. Open a new supplier, and
+        republish from `error.details["first"]`.
+
         Raises DeadlineExceeded once nothing was taken for `timeout` seconds, or not all was
         acknowledged within them; EventRefused or Unreachable if events were lost; LogUnavailable if
         some may have passed a log by; and, with a data directory, FilterStopped if a kept filter
@@ -193,6 +213,9 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
         Waits until its events are taken. Raises as `flush` does: DeadlineExceeded once nothing was
         taken for 10 seconds; the events are still delivered then, as long as the fabric is open.
         A fabric with data directories gets 60 seconds to restart.
+
+        After `keep`, the next supplier's sequence numbers start at 0, and filters at "supplier"
+        keep their state only with a spool.
         """
         if keep is not None:
             check_keep(keep)

@@ -146,6 +146,11 @@ class TableMaker(Generic[T]):
         that reads it; with `keep`, until it is closed. The same call finds it again. It stops with
         LimitExceeded if it outgrows `max_bytes`.
 
+        In the table of an invited member with a `where`, a forbidden row or deletion removes the
+        row with the same key. If rows of different regions share ids, use `key=("region", "id")`.
+        Forbidden rows remove nothing if the table has `time` or an enum in its key, or if the
+        member may publish to the channel's root; the call then issues a FilterWarning.
+
         Raises InvalidArgument, UnknownField, UnknownPlace, NameTaken and Closed.
         """
         spec = spec_of(key, time, time_unit, max_bytes)

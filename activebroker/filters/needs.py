@@ -34,6 +34,27 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
         Absolute paths of files and folders. `write` includes reading.
     `network`
         Whether it opens network connections.
+
+    The time for an event is wall time without pauses, and also bounds a snapshot. Loading and
+    restoring have no time limit, and an upgrade's migration has at least a minute. `memory` counts
+    the resident bytes that the worker has taken since it started.
+
+    Use is sampled every 50 ms, so a filter can exceed its memory for that long. A confined worker
+    cannot reserve more than twice its grant and 2 GiB. `output` is estimated during a call,
+    whenever the number of new events doubles from 16 on, and checked exactly after the call. Only
+    `memory` limits a list or a single value that the filter builds itself.
+
+    A crash or an exceeded limit counts as an exception at that event, apart from these cases:
+
+    - In a hook or a timer, that call fails. In `snapshot`, `restore` or a migration, it is as if
+      that had raised. While the filter is loaded, the filter is refused.
+    - The filter is stopped if no single event can be left out: in a window's or pattern's function,
+      or while the events of an aligned filter or a key group are decoded or encoded.
+    - If the state cannot be pickled, and the filter has had over 8 MiB of events or 2,000 pieces of
+      work, it restarts with an empty state, and a gap is reported. It is stopped instead if it is
+      aligned, has shared objects or has `on_error = "stop"`.
+    - A filter with `deterministic = False` and a state over 64 KiB is stopped if it does not make
+      the same output again in the new worker.
     """
 
     cpu: int | float | None = None

@@ -2,6 +2,12 @@
 
 Unless nulls have Python's meaning, a key that a JSON object lacks counts as null, constants take
 the types of their fields, and a string is compared with a timestamp by its time.
+
+A timestamp constant with an offset, as '2026-03-01T12:00Z', is compared in UTC; a value without an
+offset counts as UTC. A constant without one is compared with the value's local time: for a field
+with a time zone, the time in that zone, and for a Parquet column with a fixed offset, UTC. A time
+that the zone skips or repeats needs an offset. A date alone, and a value in another format than ISO
+8601, are compared as strings.
 """
 
 from __future__ import annotations

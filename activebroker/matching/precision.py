@@ -2,6 +2,10 @@
 
 A type that `run` has made for Parquet has the files' schema, and a twin for each field with
 nanoseconds; see `records/table_shapes.py`.
+
+With that type, a number in a condition is rounded to the precision of a `float32` or `float16`
+column, so `x = 0.7` finds that value. Python filters, declared types and `--type json` see
+0.699999988… instead. A timestamp constant is compared to the nanosecond.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ decide. A right lets through only the rows for which it is certainly true.
 
 The outlet on the last hop enforces it (`allowed`). The hops before get it as a part of an interest
 (`narrowed`), and nothing depends on what they make of it.
+
+The member's own predicates go no further than that outlet. Otherwise the member could learn from
+offsets which forbidden rows match its predicates. The outlet copies the allowed rows of each batch,
+for each of the member's subscriptions and filters; flows to others do not change.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """What needs an operator's attention, found in a status.
 
 To add a kind of finding, write a function from a `Look` to findings, and list it in `CHECKS`.
+Describe the kind in the docstring of `Finding`, which is part of docs/reference/metrics.md.
 A finding has a `command` only if that command would work at the time of the status.
 """
 
@@ -32,7 +33,34 @@ BAD_TOKEN = Cause.UNKNOWN_TOKEN, Cause.REVOKED, Cause.EXPIRED, Cause.REPLACED, C
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """Something that needs attention. Programs go by `kind` and `subject`, not by `text`."""
+    """Something that needs attention. Programs go by `kind` and `subject`, not by `text`.
+
+    `device_silent`
+        A device has missed a heartbeat or is absent. One that has closed is reported after a day.
+    `wrong_clock`
+        The clock of a device or broker differs from the brokers' by a minute or more.
+    `wrong_times`
+        A window, join or pattern does not believe a supplier's event times. It is a warning from
+        30 s after the last such time, and ends after 10 min.
+    `name_taken`, `device_refused`
+        A device was refused in the last 75 s: a clone, or one without its channel or its right.
+    `token_expiring`, `token_expired`
+        A member's token ends within a week, if it is in use, or else within a day; or has ended.
+    `old_token_in_use`
+        A member's replaced token is still in use.
+    `hub_unreachable`, `hub_token_refused`, `spool_lost`
+        The sink of a site cannot deliver to its hub, or has lost events of its spool.
+    `stalled`
+        A filter has waited over 30 s for a supplier or a table.
+    `gap`, `dead_letters`
+        A channel has had a gap in the last hour, or keeps dead letters.
+    `filter_waits`, `log_failed`, `connector_failed`, `actor_failed`
+        A filter, log, source, sink or pool does not run.
+    `no_answer`, `data_directory`, `no_majority`
+        A process hangs; a broker is absent or cannot store changes; no majority of them works.
+    `not_finalized`, `other_versions`
+        An upgrade is not finalised; a filter runs with other versions of its packages.
+    """
 
     kind: str
     severity: Literal["error", "warning"]  # an error holds events up, or loses them

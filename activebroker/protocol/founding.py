@@ -6,6 +6,11 @@ no data, as with Consul's `bootstrap_expect`. A majority, which suffices in etcd
 spare brokers have empty directories, and so have all but one after a restore.
 
 Of the empty brokers, one founds: that of the lowest rank, and among equals the first by name.
+
+So the first by name founds if several brokers list themselves first in `--join`, or if each lists
+exactly all the others. Brokers that have only a load balancer's address found nothing, because the
+balancer may hide brokers with data. A first broker without `--join` cannot ask anybody: it listens
+for 1.5 s, and returns to its earlier fabric if that calls.
 """
 
 from __future__ import annotations

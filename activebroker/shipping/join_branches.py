@@ -2,6 +2,10 @@
 
 A join has one branch per parent. Each parent's predicate is then pushed upstream as that of any
 filter is.
+
+A window below a join ignores a parent of the join only if the analysis proves three things:
+comparisons of `event.channel` with constants keep that parent's events from every `forward`; the
+join does not store the event itself; and no timer or other hook forwards.
 """
 
 from __future__ import annotations

@@ -1,4 +1,22 @@
-"""Transports carry a node's frames: between machines, between processes, and within one."""
+"""Transports carry a node's frames: between machines, between processes, and within one.
+
+What protects them:
+
+- Between machines, containers or users, CURVE encrypts and authenticates both ends. A process can
+  use only the names of the key with which it has connected.
+- Key holders of one user on one machine use unencrypted Unix sockets, in a directory of mode 0700
+  whose owner is checked. The process that dials proves that it has the key; invited members use
+  TCP. Shared memory is accepted only if it is sealed and has the announced size.
+- Messages are decoded against bounded types, which runs no code. A malformed or unauthorised
+  message costs its sender the connection. Typed batches have their offsets, lengths, nulls and
+  strings validated before Arrow reads them, and a malformed batch ends its flow.
+- A forwarded message is encrypted on each leg, and readable at the brokers between. The first
+  broker checks the sender's name against its connection, only key holders may forward, and the
+  receiver applies the allow list. Members share no compression history.
+- A compressed message declares its size, at most 65 KiB, and has a zstd window of at most 128 KiB.
+  Both are checked first, and no more is decompressed. A false size costs the sender its connection.
+  `contexts.py` says what is compressed together.
+"""
 
 from activebroker.transport.addresses import host_of
 from activebroker.transport.base import Arrival, Outgoing, Transport

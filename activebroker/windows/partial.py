@@ -14,6 +14,10 @@ have a STATE of their own, whose `until` is before its `at`, and says where they
 
 The fields for an aggregate that an upgrade adds have defaults, which say that the pane lacks it. So
 the two filters need not change at the same event.
+
+A supplier without a spool loses its open panes if it dies, or if it is closed with `keep=True`
+before a restart. `errors` reports the panes, but not the events that the supplier still held back
+for `lateness`.
 """
 
 from __future__ import annotations

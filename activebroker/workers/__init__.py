@@ -1,1 +1,16 @@
-"""Worker processes: where other people's filters run, within what they are granted."""
+"""Worker processes: where other people's filters run, within what they are granted.
+
+An exact predicate runs as data in the broker itself, which unpickles the events of an untyped
+channel to do so. A worker starts only for events on which the predicate raises. An exact transform
+runs as data once a worker has checked that its code loads. A worker takes the events on which its
+expressions fail, output that may pass its limit, and all events if it reads a table or `cpu` is
+below 1.
+
+A member's exact transform runs outside the sandbox too, within the limits of one predicate, and its
+time does not count against `cpu`. A batch goes to the confined worker if its values are estimated
+at over 32 MiB, or its output exceeds the granted `output`.
+
+Workers are forks of a template process, which takes about a second of CPU time to start. A broker
+that stores blocks starts its template at once, so that no recovery waits; any other process starts
+it with its first worker.
+"""

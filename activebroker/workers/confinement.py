@@ -2,6 +2,9 @@
 
 Landlock limits the files, and hides other processes' memory. A seccomp filter allows only the
 system calls in `system_calls.py`. Neither needs root, and neither can be undone.
+
+A confined filter can still `stat` any path. Its log records appear in the broker's log under the
+channel's name, 100 at most for a piece of work.
 """
 
 from __future__ import annotations

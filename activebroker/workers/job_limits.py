@@ -3,6 +3,11 @@
 The limits for one event rest on the worker's marks and counts, which a filter can forge. These
 bounds rest only on what the broker has sent: they are the sum of the limits of a job's events, and
 a share for all its hooks and timers, whose number only the worker knows.
+
+So n events get n times `event_seconds` and n times `output`, plus four times the grant, but at
+least 4 minutes and 256 MiB. A filter that tampers can spend the whole sum on one event. The broker
+stops a filter that exceeds the sum twice, or that crashes in more than n + 8 calls of one job. Only
+`on_start` at a supplier's first event is outside the sum. No reply may be larger than `memory`.
 """
 
 from __future__ import annotations

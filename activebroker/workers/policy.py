@@ -36,6 +36,9 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
         For the filters of invited members. An amount that is not set here has its default.
     `threads`
         True: run the filters of key holders in this process, without any limit.
+
+    `serve`, `RayFabric` and `connect` take it as `limits=`. They also take the path of a TOML file,
+    of which they read only the table `[limits]`; so does `activebroker pub --limits`.
     """
 
     key_holders: Needs = Needs()

@@ -3,6 +3,12 @@
 Filters with one owner and equal grants share as many workers as there are cores. One thread, the
 monitor, looks at all workers. It pauses one that has used its share of the CPU, and kills one that
 exceeds its time or its memory.
+
+An owner is an invited member, or the key holder's process that derived the channel. Members never
+share a worker, and a filter that was at work when its worker died gets one to itself. Filters in
+one worker have the sum of their CPU shares, and one grant of memory. If they exceed it together,
+they are moved to separate workers. A filter that holds the interpreter's lock delays the others
+until its time is up.
 """
 
 from __future__ import annotations

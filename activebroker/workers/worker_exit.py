@@ -1,5 +1,9 @@
 """How a key holder's worker ends after its last filter: as a Python program does, so that the
-threads and processes to which a filter has handed work can finish it."""
+threads and processes to which a filter has handed work can finish it.
+
+The worker waits 30 s for daemon threads and child processes, and without a limit for other threads.
+It then runs the `atexit` handlers. A confined worker ends at once.
+"""
 
 from __future__ import annotations
 

@@ -56,6 +56,15 @@ def backup(
     """Back up a fabric's data and one broker's logs, while events flow.
 
     The exit code is 3 if the backup is made, but may lack something that was acknowledged.
+
+    A log in an object store is not in the backup, but its consumer groups are;
+    copy-log copies such a log. An interrupted backup leaves a folder whose name
+    ends in .unfinished, which you can delete.
+
+    A backup in a bucket (s3://, gs:// or az://) needs the extra s3, and room for
+    the whole backup in TMPDIR, as does its restore. The URL takes the store's
+    options, such as ?endpoint=. An interrupted upload leaves objects without a
+    backup.json, which restore refuses: delete them, or choose a new name.
     """
     place = BackupPlace(target)
     with _progress() as on_step, place.writing(on_step) as folder:
@@ -104,7 +113,24 @@ def restore(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Make a data directory of a backup: the only copy of a new fabric. Nothing is overwritten."""
+    """Make a data directory of a backup: the only copy of a new fabric. Nothing is overwritten.
+
+    A restored log may be ahead of the restored checkpoints, never behind. Only
+    filters that read the log catch up on the difference.
+
+    A log that returns to the backup, also with --logs-only, gives the positions
+    of its later events to new ones, and records these positions. If the old log
+    was lost, they include every later position. A reader that reads across the
+    backup's end, or begins at a reused position, gets the following.
+
+    - A subscription, a member of a consumer group, or a filter with since=: the
+      gap restored.
+    - A Spark query: NotInLog, unless onDataLoss is skip. A checkpoint at a reused
+      position is always refused.
+    - activebroker run --from: the gap source_changed. A run that has read the old
+      log refuses to continue.
+    - activebroker.log.Reader: the positions, in its property reused.
+    """
     if not check and logs_only == (data is not None):
         raise InvalidOption("Give either the data directory to make, or --logs-only, or --check.")
     place = BackupPlace(source)
@@ -137,6 +163,18 @@ def copy_log(
 
     Run it again to resume, or to add new events. It never overwrites another log. With the URL
     first, it copies a store's log into a new folder.
+
+    An interrupted copy continues after its last complete segment, and no broker
+    writes to it meanwhile. The command changes nothing if the URL has another
+    log, if a broker has opened the copy, or if retention has overtaken it.
+
+    Channel.log(URL) then completes the copy. If the copy is missing, out of
+    reach, or does not catch up within 4 s, that call raises and the local log
+    continues: repeat both in quick succession. If a broker or the store fails
+    meanwhile, call it again; suppliers may wait until then. Afterwards a file
+    named moved keeps brokers from writing to the folder, and a call that names
+    the folder raises. If no fabric has the log, the call continues the copy as it
+    is, so run this command after the last local write.
     """
     with _progress() as on_step:
         if is_store_url(source) and "://" not in target:

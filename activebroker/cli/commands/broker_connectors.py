@@ -1,4 +1,14 @@
-"""The sources and sinks that a broker's configuration declares: `[[source]]` and `[[sink]]`."""
+"""The sources and sinks that a broker's configuration declares: `[[source]]` and `[[sink]]`.
+
+A table needs only `channel` and `url`; its `name` is made from these by default. Without `type`, a
+source waits for its channel, and does not know the aliases and validators of the channel's class. A
+restart does not pause a source with `paused = true` again.
+
+A sink may name a channel that is deployed later. The call that creates the channel returns when the
+sink is added, or after 30 s with a gap. While a sink waits, each source of the same file starts
+only when a subscription, sink, log or table is below it. If the sink's broker is away for 30 s,
+sources start, and the channel gets a gap.
+"""
 
 from __future__ import annotations
 

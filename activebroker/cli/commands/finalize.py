@@ -9,7 +9,11 @@ from activebroker.core.escaping import visible
 
 
 def finalize(address: Address, key: Key = None) -> None:
-    """Use the new release's features once all brokers run it. No broker can go back then."""
+    """Use the new release's features once all brokers run it. No broker can go back then.
+
+    If it cannot, it names each running broker that is not upgraded, and each
+    absent one that keeps a copy of the data.
+    """
     with visit("finalize", address, key) as fabric:
         before, version = (status := fabric.status())["protocol"], fabric.finalize_upgrade()
         if version > before:

@@ -92,8 +92,8 @@ def _split(hellos: dict[str, Hello]) -> Unreachable | None:
         return None
     groups = "; ".join(map(", ".join, fabrics.values()))
     return Unreachable(
-        f'These brokers are in {len(fabrics)} fabrics: {groups}. See "Two fabrics" in '
-        "docs/operate/deployment.md.",
+        f'These brokers are in {len(fabrics)} fabrics: {groups}. See "Return to one fabric" in '
+        "docs/operate/guarantees.md.",
         cause=Cause.OTHER_FABRIC,
     )
 

@@ -41,7 +41,11 @@ def top(
         typer.Option(min=1, help=f"Of all tables; as many as fit, or {ROWS} in a pipe."),
     ] = None,
 ) -> None:
-    """Watch the busiest brokers, channels and filters until q or Ctrl-C; in a pipe, print once."""
+    """Watch the busiest brokers, channels and filters until q or Ctrl-C; in a pipe, print once.
+
+    A frame visits every filter, unlike a scrape of the metrics. With many
+    thousands of filters, give a longer --interval.
+    """
     with visit("top", address, key) as fabric:
         out, samples = console(), _Samples(fabric)
         if out.is_terminal and not out.is_dumb_terminal:

@@ -1,6 +1,12 @@
 """Counts the processes that died with a filter or relay, and decides when it is to blame.
 
 A filter that exceeds its `Budget` is in *quarantine*: it is not restarted again.
+
+A host's death counts against each filter there that had input beyond its checkpoint. So an innocent
+filter can be quarantined if its broker dies three times while one event waits for a checkpoint. A
+death does not count against a filter that dies together with the log that feeds it, except at the
+start of a replay. After one death, a filter is kept away from the broker with the directory's only
+copy, unless that broker runs it in a worker; after two without progress, it is tried alone.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 Each process has one address, which all others dial. The address that a program is given only leads
 it to a broker, which then says its own.
+
+A process that listens on all interfaces and has no `advertise` advertises the interface towards the
+broker that it joins, else that of the default route, else loopback. If two processes need a flow
+and neither reaches the other, the directory's broker forwards between them: at once if neither
+listens, otherwise after 2 s. They log the address, and return to the direct way if it opens.
 """
 
 from __future__ import annotations

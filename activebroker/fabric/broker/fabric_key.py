@@ -4,6 +4,9 @@ It is the key that the caller gives, or that of the environment variable ACTIVEB
 in the user's key file. The file is made on first use, and refused if other users can read it. So a
 fabric on one machine is closed to other users without any configuration. Whitespace around a key
 does not count, wherever it comes from.
+
+The file is `$XDG_CONFIG_HOME/activebroker/key`, by default under `~/.config`. It is also refused if
+another user owns it; Windows checks neither.
 """
 
 from __future__ import annotations

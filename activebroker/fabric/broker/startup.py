@@ -139,6 +139,15 @@ def serve(
     and neither `data` nor `advertise`, and the broker that it joins cannot dial it.
     `launches` is for a `RayFabric`: this process starts the actors of each `RayPlace`.
 
+    A member's broker cannot found a fabric, or have a data directory or an HTTP port. Recovery,
+    trees, routing, the balancer and sequencers never choose it. It relays a channel that is typed
+    or `Json` and matches its role's pattern. It runs another's filter if the predicate is exact,
+    both the parent and the filter's own channel could be relayed, and the filter is deterministic,
+    is not shared, has one parent and is below no log. It gets only that predicate, so move the
+    filter away before you reconfigure or upgrade it. It takes no log, source, sink, key group, tree
+    or `attach`. When it dies, leaves or is revoked, its relays and the filters of others recover
+    elsewhere.
+
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption, ProtocolError.
     """
     check_name(name)

@@ -10,6 +10,10 @@
 
 With a data directory it gets into its fabric as `quorum.py` says, and leaves one that has been
 replaced by a later epoch. A fabric that may have acknowledged anything is never given up.
+
+Without data directories, a fabric is lost if its only copy of the directory dies, if two of three
+die at once, or if one dies while another is leaving. A surviving broker founds the new fabric once
+one of the dead brokers is back and 10 s have passed.
 """
 
 from __future__ import annotations
@@ -239,7 +243,7 @@ class Keeper:
         self._warn(
             f"Another fabric, at {other}, had a broker at this address. This broker stays in its "
             "own, which may have acknowledged events. Keep the data of both, and see "
-            '"Two fabrics" in docs/operate/deployment.md.'
+            '"Return to one fabric" in docs/operate/guarantees.md.'
         )
 
     def _begin(self) -> Runtime:
@@ -391,8 +395,8 @@ class Keeper:
                 self._invited = hello.fabric
                 log.warning(
                     "Broker %r at %s is in another fabric, and is invited to this one. It comes if "
-                    'no program has used that; otherwise see "Two fabrics" in '
-                    "docs/operate/deployment.md.",
+                    'no program has used that; otherwise see "Return to one fabric" in '
+                    "docs/operate/guarantees.md.",
                     hello.name,
                     address,
                 )

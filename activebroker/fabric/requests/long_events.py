@@ -5,6 +5,11 @@ caller waits for that and asks again, since the directory serves no other change
 
 Interrupting the filter would lose an event if the filter is merely slow. In an upgrade, it would
 give the new code events that the old predicate has selected.
+
+The call logs a warning while it waits, and fails after `MOST_EVENTS` such events as if its timeout
+had passed. An invited member's call cannot see the filter's use, and waits for two minutes. Closing
+needs no such wait: once a channel is closed and has no consumers, its filter is ended if one call
+runs for 10 s, whatever `event_seconds` allows.
 """
 
 from __future__ import annotations

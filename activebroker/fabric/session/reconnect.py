@@ -5,6 +5,16 @@ that loses its fabric departs: it brings what its suppliers have published to th
 still reach, and takes nothing more from them. The next node joins under the same name. Channels are
 opened again, filters derived, subscriptions made; then suppliers are opened, which first wait for
 the subscribers that they served before. Meanwhile publishing, iterating and all requests wait.
+
+They wait up to their timeouts, and raise `Unreachable` if the name is taken or the key has changed.
+Suppliers wait up to 8 s for their subscribers, and the whole 8 s if the step that serves a fleet's
+subscriptions was lost with the fabric. They resend what may not have arrived, and consumers drop
+the duplicates. That includes closed suppliers, until their end is acknowledged. With data
+directories, the `close` of a supplier or a named subscription waits up to 60 s for the fabric, and
+`Fabric.close` raises `Unreachable` if it gives up such events.
+
+A subscriber that comes while a supplier is cut off gets that supplier's events from its last
+contact with the fabric on: from its spool, or else as a gap.
 """
 
 from __future__ import annotations

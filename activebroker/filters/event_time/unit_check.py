@@ -1,4 +1,14 @@
-"""Warns of event times that seem to be in another unit than `time_unit` says, or than seconds."""
+"""Warns of event times that seem to be in another unit than `time_unit` says, or than seconds.
+
+A filter logs one warning, in the process where it runs, in these cases:
+
+- Its first times are dates from 2002 to 2039 in a coarser unit, as with epoch seconds and "ms".
+  Times that count from zero can cause a false warning: an uptime of 12 to 25 days in milliseconds
+  looks like epoch seconds.
+- A time is beyond the year 5000, as with epoch milliseconds and "s".
+- Without `time_unit`, its first times look like dates from 1980 to 2049: a spreadsheet's serial
+  dates, as 46101.5, or digits, as 20260320. They count as seconds; `time_unit="s"` confirms that.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Metrics for Prometheus: those of the port, of its broker, and its share of the fabric's."""
+"""Metrics for Prometheus: those of the port, of its broker, and its share of the fabric's.
+
+A scrape visits no idle filter or flow. It sends one message to each process that has no scraped
+port, and waits up to 2 s for a process that hangs.
+"""
 
 from __future__ import annotations
 

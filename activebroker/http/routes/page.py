@@ -5,6 +5,19 @@ working wheel, and the repository has no bundles. A general layout such as dagre
 either: with a column for each place and a row for each edge, a filter that moves slides along its
 row, and nothing else shifts. Cost: a small renderer of our own, and no type checks. `python -m
 tools.picture` takes the README's picture.
+
+Beyond what docs/operate/monitoring.md says, the page shows this:
+
+- A line's width grows with its rate. Rates are averaged over about two seconds, and a channel
+  without subscribers has none. A graph that is higher than the window gets denser rows.
+- The count of failed events includes those that were replayed. A relay's panel says whom it serves.
+- The list of devices has when each was last heard, its backlog, its clock's offset, and the bytes
+  that it has not had to send. Those with findings come first. The list can be sorted, and searched
+  by name, channel or state.
+- In a filter's code, the lines that made the predicate are green. Those that weakened it are amber,
+  with the reason and a remedy.
+- A move takes milliseconds, so the page replays its recorded phases, whoever has started it.
+  Choosing a phase stops there.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""The part of the topology that one page shows. Where there is too much, it has groups."""
+"""The part of the topology that one page shows. Where there is too much, it has groups.
+
+More than 12 subscribers of a channel are grouped by filter and place, as are the channels after the
+first 12. A few with failures, gaps or back-pressure keep their own rows. The filters of one
+`derive_each` are one card. In a chain of more than four filters, a step at the same place as the
+step above it is a slim card, with its predicate beside it.
+"""
 
 from __future__ import annotations
 

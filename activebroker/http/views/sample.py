@@ -1,4 +1,9 @@
-"""A few of a channel's events a second, however many it has."""
+"""A few of a channel's events a second, however many it has.
+
+This is the page's tail: a subscription that never stalls a supplier. A source or replay that waits
+for its first subscriber would be started by it, so on such a channel the page waits until the user
+presses Start.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The way that an event would take, by the predicates on it. Nothing is published."""
+"""The way that an event would take, by the predicates on it. Nothing is published.
+
+Only predicates and rights are evaluated, those of all members of a group included, which takes
+seconds with thousands. Where a predicate is not exact, the filter's code decides; the hops below
+are then judged as if it forwarded the event unchanged. The event has the sequence number 0.
+"""
 
 from __future__ import annotations
 

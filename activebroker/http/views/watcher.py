@@ -1,4 +1,8 @@
-"""One reading of the fabric for all open pages, taken more rarely the larger the fabric is."""
+"""One reading of the fabric for all open pages, taken more rarely the larger the fabric is.
+
+The interval, which the page's header shows, is one second for every 750 channels and flows, and at
+least one second. A hidden browser tab asks for no reading.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,13 @@ Names only suggest where to look, and order the files that were never seen under
 A rotated file stays in its partition. A partition of its own would hold back watermarks. When the
 source changes to another file, it commits the change first and skips 2³² sequence numbers, so no
 number is used twice.
+
+A file may be created and rotated while its source is stopped or waits for consumers. The source
+then looks for `app.log.1`, `app.log-20260131` and `app-2026-01-31.log`, compressed or not, and for
+names that differ from an earlier rotation's only in their numbers. It reports the gap
+`source_changed` if the file that it last read is not among these. It reads files with dates in
+their names by date; of the others, compressed ones first, and each kind by modification time. If a
+program writes to its log between a copy and the truncation, the copy lacks those lines.
 """
 
 from __future__ import annotations

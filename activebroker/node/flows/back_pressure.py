@@ -7,6 +7,20 @@ holds is bounded.
 
 The producer cuts its batches to the outlet's `room`. A batch that overdraws a slow flow by a MiB
 would pause all other subscribers until that is consumed.
+
+So a slow subscriber delays no other during a burst, until its credit is used up. After that, all
+subscribers continue at the pace of the slowest, in steps of about 0.25 s. A step takes longer in
+these cases:
+
+- One event takes over 0.25 s: the time for that event.
+- The output of a numbered batch: the time for the whole batch.
+- The output of Spark jobs: eight times their overhead, capped at 4 s, but at least twice the
+  overhead.
+- A consumer reads `batches()`: its time for a batch of up to 1 MiB.
+- A filter with a backlog suddenly becomes slower: its new time for 1 MiB, until the batches that it
+  had been sent have passed.
+- A consumer suddenly becomes slower: once, its new time for up to 512 events.
+- A slow filter is below a filter on several brokers: at first, its time for some hundred events.
 """
 
 from __future__ import annotations

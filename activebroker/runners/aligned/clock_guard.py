@@ -6,6 +6,24 @@ so a recovered filter sets the same events aside whatever its own clock says. Fo
 behind, see `slow_clocks.py`.
 
 A filter without `max_jump` gets the *default* guard once its stream is live (`clock_watch.py`).
+
+The default guard begins once the filter has a time within 15 hours of the broker's clock, and a
+supplier's times have kept pace with their publication for 2 s. Spark DataFrames and
+`activebroker.testing` use no clock. The rules for times that are ahead:
+
+- An event is set aside if it is more than `max_jump` beyond both the broker's clock and the times
+  so far. Without `max_jump`, the bound is 5 to 6 minutes plus `lateness`. The event waits until the
+  watermark reaches it or the channel closes.
+- Once a supplier has sent times over 180 days ahead for a minute beside right times, further such
+  events are dead letters. A supplier that sends only wrong times holds the watermark for at most
+  30 s.
+- With `max_jump`, a keyed filter gets a supplier's waiting wrong times before the end of its
+  stream, without a later watermark.
+- The filter believes a time beyond the broker's clock if all suppliers agree, or if its only
+  supplier is less than a day ahead.
+- A supplier that is alone at the start and over 15 hours ahead advances the watermark after 5 s.
+  Suppliers that open later are then late until `reset_watermark`; `suppliers=` prevents this. If it
+  is over 180 days ahead and keeps pace, the filter names it, and waits for a second supplier.
 """
 
 from __future__ import annotations

@@ -9,6 +9,13 @@ Old times alone prove nothing, since replays and backlogs have them too. A suppl
 
 That is a decision (`event_time/alignment.py`). Afterwards its events are parked as those of an idle
 supplier are, and further decisions let them in. So they have the same place after a recovery.
+
+The conditions have to hold for 10 s. The present time is one within a day of the broker's clock.
+For times that are only `FAR` in the past, at least as many suppliers must have the present time. A
+time within two years of 1970 needs only the first, third and fourth condition. A supplier in
+`suppliers=` leaves only with such a time. A clock that is less than `FAR` behind from the filter's
+start cannot be told from a delayed feed: it delays all results by its error, and a warning names
+it.
 """
 
 from __future__ import annotations

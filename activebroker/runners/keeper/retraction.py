@@ -1,4 +1,8 @@
-"""The event that makes a member's table drop a row whose successor the member may not see."""
+"""The event that makes a member's table drop a row whose successor the member may not see.
+
+The table's broker receives all rows, and applies the right outside the member's worker. The worker
+gets no forbidden row, and no key that it has not had in an allowed row.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,11 @@ reads the marks that are left.
 A mark does not prove guilt: `kill -9` and a power failure leave the same. So a suspect is not
 stopped, but runs in a worker process, where a crash costs one event and an innocent filter loses
 nothing.
+
+The file is in the data directory, or else in TMPDIR. A filter whose code was running at two deaths
+is a suspect, and its worker has no default limits. It returns to a thread after a run that ends in
+order and without a crash. Systems other than Linux have no workers: there, a filter waits for an
+upgrade or an orderly restart after three such deaths without progress.
 """
 
 from __future__ import annotations

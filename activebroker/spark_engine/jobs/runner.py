@@ -1,4 +1,9 @@
-"""A stage's filter on Spark: one job for each micro-batch."""
+"""A stage's filter on Spark: one job for each micro-batch.
+
+If the session dies during a job, the job runs again on a new session, without the user's views,
+functions and caches. If three sessions die, or if the job itself fails, the job's events are lost
+and reported. A Spark Connect session is not replaced.
+"""
 
 from __future__ import annotations
 
