@@ -21,7 +21,8 @@ NEXT = "--- next step ---"
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("uv") is None, reason="no uv on PATH")
 def test_from_nothing_to_a_restore_and_an_upgrade(tmp_path):
-    follow((ROOT / "docs" / "operate" / "deployment.md").read_text(), tmp_path)
+    pages = (ROOT / f"docs/operate/{name}.md" for name in ("deployment", "backup-and-upgrade"))
+    follow("\n".join(page.read_text() for page in pages), tmp_path)
 
 
 @pytest.mark.slow(ci=True)

@@ -345,7 +345,8 @@ def test_a_broker_is_healthy_without_its_fabric_and_gives_its_own_series():
 
 
 def test_the_manual_has_each_metric_and_alert_and_the_rules_use_no_other_metrics():
-    manual = (ROOT / "docs/operate/monitoring.md").read_text()
+    pages = "docs/operate/monitoring.md", "docs/reference/metrics.md"
+    manual = "".join((ROOT / page).read_text() for page in pages)
     rules = (ROOT / "deploy/prometheus/alerts.yml").read_text()
     cases = (ROOT / "deploy/prometheus/alerts_test.yml").read_text()
     assert [each for each in MEANINGS if f"`{each}`" not in manual] == []
