@@ -276,7 +276,7 @@ def test_a_program_that_runs_again_replaces_its_channel(airports):
 
 def test_asyncio_takes_the_place():
     async def main():
-        async with aio.Fabric(ab.Fabric(brokers=["hub"])) as fabric:
+        async with aio.open(ab.Fabric, brokers=["hub"]) as fabric:
             flights = await fabric.channel("flights", Flight)
             numbered = await flights.derive(Numbered, at=ZONES)
             async with numbered.subscribe() as events, flights.supplier("a") as supplier:

@@ -297,6 +297,8 @@ class Chain:
     def _add_zones(self, link: Link, depth: int, envelope: Envelope) -> Script[None]:
         """As `EachZone` lays them out: shard by shard below the link above, with their union."""
         shards, lease = self._in_zones(link), self._world.options.lease or None
+        if link.reads == "keys":
+            self._world.forwarded.setdefault(link.kind, [])
         for shard, (at, *_) in zip(shards, self._zones.values(), strict=True):
             parent = replace(shard, whole=self.name_at(depth)).name if depth else LEFT
             yield from self.add(Derive(parent, shard.name, envelope, at, "", lease, shard=shard))
@@ -401,7 +403,7 @@ class Chain:
         """Move the shard of one zone; with a `choice`, to its suppliers."""
         shards, options = self._in_zones(link), self._world.options
         to_suppliers = bool(step.choice) and not (options.partitions or options.members)
-        (to,) = self._place(replace(link, groups=0), step.place, to_suppliers)
+        (to,) = self._place(Link(link.kind), step.place, to_suppliers)
         move = Move(shards[step.object // 4 % len(shards)].name, to, "", options.patience)
         answer = yield from self._programs.attempt(move)
         if answer.error and answer.error.cause == Cause.HAS_SOURCE and self.job.devices:

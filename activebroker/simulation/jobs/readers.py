@@ -136,7 +136,9 @@ class Readers:
                 yield from self._subscribe(self._last_host, 0, name=RIGHT)
             yield from self._open_in_zones()
         if switches:
-            allowed = [combine(Property.SWITCH, *each.properties) for each in chain.links]
+            allowed = [
+                combine(Property.SWITCH, *e.properties) and not e.in_zones for e in chain.links
+            ]
             del allowed[chain.depth - bool(chain.shards) :]
             self._switching = yield from self._subscribe(OWNER, [*allowed, False].index(False))
         for number, narrow in enumerate(self._job.crowd):

@@ -187,7 +187,7 @@ class Workers:
                 self._world.counts["hosts killed by filters"] += 1
                 self._host.killed_by_filter(executor.spec.channel)
                 return []
-            if (noted := self._world.forwarded.get(executor.spec.channel)) is not None:
+            if (noted := self._world.forwarded.get(executor.spec.known_as)) is not None:
                 noted += (b for e in answers if isinstance(e, WorkDone) for b in e.result.batches)
             self._world.released = max([self._world.released, *map(_released, answers)])
             return list(map(_placeless, answers))
