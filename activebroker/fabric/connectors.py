@@ -81,7 +81,12 @@ class _Handle(Closeable, Bound):
         self._membership = membership
 
     def status(self) -> dict[str, Any]:
-        """Its place, state, error and counters, as plain data. Raises UnknownConnector."""
+        """Its place, state, error and counters, as plain data. Raises UnknownConnector.
+
+        It also has the `guarantee`, and a source's `predicate` and `lag`. For a window, which needs
+        the times of all records, `predicate` may be `TRUE`: compare `parsed` with `read` to see
+        what the window's `where` saves.
+        """
         status: dict[str, Any] = msgspec.to_builtins(self._status())
         return status
 
@@ -147,7 +152,10 @@ class SourceHandle(_Handle):
     """A source of a channel. Get it from `channel.add_source`, or `fabric.connector`."""
 
     def pause(self, timeout: float = 30.0) -> None:
-        """Stop reading, commit, and disconnect. Raises Closed, DeadlineExceeded."""
+        """Stop reading, commit, and disconnect. Raises Closed, DeadlineExceeded.
+
+        An at-most-once source loses the records that it has read and not yet published.
+        """
         self._change(paused=True)
         self._until(lambda each: each.state in ("paused", "finished", "failed"), timeout, "paused")
 
@@ -190,6 +198,9 @@ class SourceHandle(_Handle):
 
         A source reads only while something subscribes, so it does not end without that. A
         subscription that the caller reads only afterwards holds up to 512 MiB meanwhile.
+
+        Call it before you close the last subscription, and before you close the channel: a filter
+        is recovered only during the first 30 s of a close.
 
         Raises ConnectorFailed, DeadlineExceeded, and UnknownConnector if it was closed.
         """

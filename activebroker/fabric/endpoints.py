@@ -160,6 +160,25 @@ class Endpoints(Generic[T]):
         With a list of brokers or a `RayPlace`, its partitions or files are divided among these;
         see docs/guide/scaling.md.
 
+        Names and options:
+        - docs/reference/connectors.md lists the options. Repeating the call updates them. The
+          default `name` is made of the channel, the URL and the place.
+        - `${NAME}` is an environment variable where the connector runs. It may be a server's whole
+          URL. Only a webhook takes one in a path, or inside a dict or list.
+
+        While it runs:
+        - Each partition is a supplier, `SOURCE/PARTITION`. With `keep`, filters keep their state
+          when the source ends, and `on_end` does not run.
+        - Without a data directory, the source and its positions end with the fabric. After you
+          change a broker's minor version of Python, add its sources again.
+        - On its channel, a filter at `"supplier"` runs at one place, and has checkpoints.
+        - You can deploy a job again downstream of it. If a source with stored positions loses its
+          last sink or log and becomes idle, new filters alone do not wake it. It continues with the
+          next sink, log, table or subscription, with `add_source` or `resume()`, or 30 s after the
+          first new filter.
+        - `balance` and `split` never move a connector, and some connectors cannot move at all; see
+          docs/reference/combinations.md.
+
         Raises InvalidOption, UnknownPlace, NameTaken, Closed, and ConnectorFailed if it cannot
         begin. A server that is away is retried, and shown in its `status`.
         """
@@ -180,6 +199,20 @@ class Endpoints(Generic[T]):
         `sink` is a path, a URL, or an `activebroker.io.Sink`. While it is slow or away, suppliers
         wait. At several places, each writes the events of some of the sink's keys, or else of some
         suppliers. The other arguments and the errors are those of `add_source`.
+
+        A source's position never passes events that a sink has yet to write, even while the sink or
+        the fabric closes. If a sink is discarded or lost and was the only consumer, the source
+        returns to its committed positions and waits for a new subscriber. With other consumers the
+        source continues, and `sink.gaps()` reports what the sink lacks. A filter that stays
+        upstream of a discarded sink does not repeat its output, so the filter's channel keeps a
+        gap.
+
+        With `Fabric(data=...)`, a sink stays open for the next run, so derive its channel with
+        `keep=True`. A folder gets its files when the fabric closes, but a single Parquet file or
+        object only at `sink.close()`.
+
+        If a program with a sink dies, its suppliers wait 10 s, and the output stays incomplete.
+        `channel.gaps()` reports that.
         """
         return add_sink(self._membership, self.name, self.type, sink, at, name, options)
 

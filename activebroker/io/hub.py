@@ -58,14 +58,18 @@ _HOLDERS: dict[HubSink, bytes] = {}  # the sinks of this process that hold a spo
 
 
 class Options(TlsOptions, kw_only=True, frozen=True):
-    token: str
-    supplier: str | None = None
+    token: str  # A token of the hub, with the role `publish`.
+    supplier: str | None = None  # The site's name at the hub. By default the machine's name.
+    # The spool's file. By default it is in `spools/` of the broker's data directory.
     spool: str | None = None
-    max_bytes: Annotated[int, Meta(ge=1 << 26)] = 1 << 30
+    max_bytes: Annotated[int, Meta(ge=1 << 26)] = 1 << 30  # The size of the spool, at least 64 MiB.
+    # Whether a full spool blocks the sink, or drops its oldest events.
     when_full: Literal["block", "drop_oldest"] = "block"
-    proxy: str | None = None
-    plain: bool = False
+    proxy: str | None = None  # An HTTP proxy, as for a `Device`.
+    plain: bool = False  # Allow HTTP without TLS beyond loopback, which exposes the token.
+    # Seconds between the requests of an idle sink.
     heartbeat: Annotated[float, Meta(ge=1, le=3600)] = 120.0
+    # Seconds for which unwanted events and acknowledgements may wait.
     interval: Annotated[float, Meta(ge=0.01, le=3600)] = 5.0
 
 

@@ -1,4 +1,12 @@
-"""What the connectors of MQTT and NATS share: messages from and to records, and their buffer."""
+"""What the connectors of MQTT and NATS share: messages from and to records, and their buffer.
+
+- Unless a class declares the type of the `payload` field, `21.5`, `true` and `null` are JSON's
+  values, and `ON` or `007` is a string.
+- Special characters in a level are percent-encoded. None, a list or an object in a level is a dead
+  letter. In an MQTT sink's topic, a placeholder may be a path, such as `{user.id}`.
+- A level stays a wildcard if an earlier condition may raise, or if subscriptions would overlap. If
+  a server refuses that many subscriptions, the source uses fewer and wider ones.
+"""
 
 from __future__ import annotations
 

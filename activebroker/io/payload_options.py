@@ -13,9 +13,11 @@ if TYPE_CHECKING:
 
 
 class PayloadOptions(TlsOptions, kw_only=True, frozen=True):
+    # The format of messages. By default JSON, or Protobuf with `descriptor`.
     format: Literal["json", "protobuf"] | None = None
-    descriptor: str | None = None  # the path of a FileDescriptorSet
-    message: str | None = None
+    # The path of a Protobuf FileDescriptorSet, where the connector runs.
+    descriptor: str | None = None
+    message: str | None = None  # The Protobuf message type. Needed if the descriptor has several.
 
 
 def check_protobuf(url: Url) -> None:

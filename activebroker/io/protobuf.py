@@ -3,6 +3,22 @@
 Protobuf messages and Debezium rows become JSON in the source. They share its conversions, and an
 inferred type takes the fields of later schemas. Cost: each record is decoded and encoded before the
 predicate applies.
+
+In a record:
+- An unset `optional` field, message or member of a `oneof` is None; outside a `oneof`, a default
+  that proto2 declares applies. Any other unset field is 0, `""`, false, empty, or the enum's first
+  name.
+- 64-bit integers are integers, `bytes` are Base64, and a map is an object with string keys.
+- An enum is its name, or its number if the schema lacks the value.
+- `Timestamp` and `Duration` are ISO 8601. A duration is cut to microseconds, with a warning.
+- Wrappers, `Struct`, `Value`, `ListValue` and `FieldMask` are their values, and
+  `confluent.type.Decimal` is a decimal string.
+- `Any` and other messages are objects with their fields.
+
+A sink takes the same forms. It writes an `Enum` by its value, which must be Protobuf's name or
+number. None leaves a field unset, but is NaN in a float that cannot be unset. A value that does not
+fit, and two members of one `oneof`, are dead letters. A sink warns once for each field that rounds
+a number.
 """
 
 from __future__ import annotations

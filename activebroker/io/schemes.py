@@ -1,4 +1,7 @@
-"""Finds the connector of a URL's scheme among the installed entry points."""
+"""Finds the connector of a URL's scheme among the installed entry points.
+
+Another package's connector takes precedence over a built-in one of the same scheme.
+"""
 
 from __future__ import annotations
 

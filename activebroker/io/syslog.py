@@ -1,4 +1,16 @@
-"""The source that listens for syslog messages, on UDP (RFC 5426) or TCP (RFC 6587)."""
+"""The source that listens for syslog messages, on UDP (RFC 5426) or TCP (RFC 6587).
+
+`syslog://HOST:PORT` listens at 127.0.0.1 and port 514 by default. Records also have `peer`, the
+sender's address. A message without a timestamp gets the second in which it was received, and one
+without a year gets the nearest year. The source does not move between brokers.
+
+On UDP, each datagram is a message. For slow consumers the source buffers 64 MiB and drops the rest.
+A dead letter reports the number of dropped messages, on Linux including those that the kernel
+drops.
+
+On TCP, a message has its length before it, or LF or NUL after it. Senders wait for slow consumers.
+Dead letters report messages over 64 KiB or shorter than their length, and connections beyond 512.
+"""
 
 from __future__ import annotations
 
@@ -40,10 +52,11 @@ _TRAILER = re.compile(rb"[\n\0]").search
 
 
 class Options(msgspec.Struct, frozen=True):
-    protocol: Literal["udp", "tcp"] = "udp"
-    zone: str | None = None
+    protocol: Literal["udp", "tcp"] = "udp"  # The transport to listen on.
+    zone: str | None = None  # The time zone of timestamps that have none. By default UTC.
+    # A regular expression with named groups, for devices with a format of their own.
     pattern: str | None = None
-    encoding: str | None = None
+    encoding: str | None = None  # The encoding of the messages, as for files.
 
     def __post_init__(self) -> None:
         ReadOptions(zone=self.zone, pattern=self.pattern, encoding=self.encoding)  # checks them
@@ -90,7 +103,7 @@ class Frames:
 
 
 class SyslogSource(Source):
-    """Listens for syslog messages; see docs/guide/text-logs.md.
+    """Listens for syslog messages; see docs/connect/files.md.
 
     Only `read` takes from connections, so TCP has back-pressure. A thread buffers datagrams.
     """

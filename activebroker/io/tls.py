@@ -14,10 +14,10 @@ from activebroker.io.url import Url
 class TlsOptions(msgspec.Struct, kw_only=True, frozen=True):
     """Paths of PEM files, where the connector runs."""
 
-    ca: str | None = None  # instead of the system's authorities
-    cert: str | None = None  # of the client
-    key: str | None = None  # unless it is in `cert`
-    key_password: str | None = None
+    ca: str | None = None  # A PEM file of authorities to trust instead of the system's.
+    cert: str | None = None  # A PEM file with the client's certificate.
+    key: str | None = None  # A PEM file with the client's key, unless the key is in `cert`.
+    key_password: str | None = None  # The password of that key.
 
     @property
     def has_files(self) -> bool:

@@ -16,23 +16,39 @@ _STATEFUL = ("iso2022", "hz", "utf-7", "idna", "punycode", "unicode-escape", "ra
 
 
 class ReadOptions(msgspec.Struct, kw_only=True, frozen=True):
-    """None means that the content decides. See docs/guide/connectors.md and text-logs.md."""
+    """None means that the content decides. See docs/connect/files.md."""
 
+    # Of any text. By default UTF-8, UTF-16 or Windows-1252 is detected. Set it for Czech or
+    # Turkish, which can pass for Windows-1252.
     encoding: str | None = None
+    # CSV: a character or `tab`. By default it is detected in 30 lines, or is a tab for `tsv`.
     delimiter: str | None = None
-    header: Annotated[int, msgspec.Meta(ge=0)] | None = None  # its line; 0 if there is none
-    columns: str | list[str] | None = None  # their names
+    # CSV: the header's line number, or 0 if there is none. By default it is detected in 30 lines.
+    header: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    # CSV: the names of the columns, as in `id,price`. By default the header gives them.
+    columns: str | list[str] | None = None
+    # CSV: the decimal separator. By default it is detected.
     decimal: Literal[".", ","] | None = None
+    # CSV: the order of day and month, or `text` to keep dates as strings. By default it is
+    # detected.
     dates: Literal["dmy", "mdy", "text"] | None = None
+    # CSV: the cells that mean None. By default `NA`, `null`, `NaN` and the like, except in columns
+    # of strings.
     nulls: str | list[str] | None = None
-    trim: bool = True
-    ragged: bool = False
-    totals: bool = False
-    records: str | None = None  # the key of a JSON object whose array has the records
+    trim: bool = True  # CSV: strip the spaces around unquoted cells.
+    ragged: bool = False  # CSV: accept rows with too few cells.
+    totals: bool = False  # CSV: accept rows that look like totals.
+    records: str | None = None  # JSON: the key of an object whose array has the records.
+    # Logs: a regular expression whose named groups are the fields. It replaces `format`.
     pattern: str | None = None
-    multiline: str | None = None  # matches the start of a record's first line
+    # Logs: a regular expression that matches the start of each record.
+    multiline: str | None = None
+    # Logs: seconds without new input, after which the last record counts as complete.
     multiline_timeout: Annotated[float, msgspec.Meta(gt=0)] = 2.0
+    # Logs: the time zone of timestamps that have none, such as `Europe/Berlin`. By default UTC,
+    # with a warning.
     zone: str | None = None
+    # Logs: the year of each file's first line. By default the file's age decides, with a warning.
     year: Annotated[int, msgspec.Meta(ge=1970, le=9000)] | None = None
 
     def __post_init__(self) -> None:

@@ -1,4 +1,46 @@
-"""Fits rows to a Delta table beforehand: at the commit, one bad row would hold up all others."""
+"""Fits rows to a Delta table beforehand: at the commit, one bad row would hold up all others.
+
+Fields become columns as in Parquet. New fields become nullable columns, also inside structs.
+Top-level names match regardless of case, and Delta reads an empty partition value as null. For new
+columns:
+- A `datetime` with a zone is `timestamp`. One without is `timestamp_ntz`, which raises the table's
+  reader version to 3. A value with digits below a microsecond is a dead letter.
+- A `timedelta` is a `long` in microseconds, and another Arrow duration is a `long` in its own unit.
+- A `time`, a `UUID` and a decimal of over 38 digits are `string`.
+- An unsigned integer gets the next wider type, or `decimal(20,0)` for 64 bits.
+- A `dict` is an array of `key` and `value`; it does not fit an existing `map` column.
+- `ab.Json`, and a list or object on a channel of `ab.Json`, is JSON in a `string`.
+- None without a type gets no column until a value comes.
+
+A new column for durations or JSON records that type in its metadata, so later durations are
+converted to its unit, and a Parquet source restores both types. A column's type changes only when a
+resumed `run` widens its inferred type. The sink then rewrites a table that it has created, in one
+commit, which streaming readers see as an overwrite.
+
+For existing columns:
+- An integer, `double` or `decimal` takes a number whose digits it can hold. `19.999` does not fit
+  `decimal(10,2)`, but the float `0.1 + 0.2` does. A `float` takes a number in its range, and rounds
+  a fraction to 32 bits.
+- A `decimal`, date or timestamp also takes a string that spells such a value. Digits below a
+  microsecond are truncated with a warning, unless `round` is false.
+- On `ab.Json`, a `string` also takes the JSON text of any other value. A struct, array or map takes
+  an object or list whose values fit; the struct gains no fields.
+- A generated column takes no value, or the value of its expression. A function that `deltalake`
+  lacks, such as Spark's `YEAR` or `DATE_FORMAT`, fails the sink.
+
+The sink fails if a declared type cannot fit the table. A single event is a dead letter if:
+- a value does not fit its column, or breaks `NOT NULL` or a `CHECK` constraint;
+- a field's name is empty, has NUL, or differs from another only in case;
+- it would give the table more than 2,000 columns, or add a field to a table with column mapping;
+- its partition's folder would have a name of over 255 bytes, when percent-encoded.
+
+With `CHECK` constraints or generated columns, each batch is first written to a temporary table,
+which is slow for small batches.
+
+A file with an infinite float, or with a decimal near its column's limit, has no maximum in its
+statistics. The `pyarrow` engine of `deltalake` then skips the whole file in a read that filters on
+that column; filter after reading instead.
+"""
 
 from __future__ import annotations
 

@@ -69,14 +69,18 @@ def _writing() -> Iterator[None]:
 
 
 class Options(msgspec.Struct, frozen=True):
+    # Top-level fields, but no floats, bytes or nested values. By default those of the table.
     partition_by: str | list[str] = ""
+    # How long a new table keeps old versions.
     history_seconds: Annotated[int, msgspec.Meta(ge=0)] = 3600
-    shared: bool = False
+    shared: bool = False  # All brokers see the same folder at this path, so the sink may move.
+    # False makes a dead letter of a string whose digits below a microsecond a timestamp column
+    # would drop.
     round: bool = True
 
 
 class DeltaSink(Sink):
-    """Appends to a Delta table; see docs/guide/delta.md."""
+    """Appends to a Delta table; see docs/connect/buckets-and-delta.md."""
 
     guarantee = "exactly once"
 

@@ -2,6 +2,25 @@
 
 Only the source knows which values of a deletion are stand-ins, and which values an update has
 changed. Only the directory knows by which fields consumers find their rows.
+
+The source compares each change with the keys of Kafka sinks, PostgreSQL sinks and tables, by the
+fields' names:
+- A delete with a stand-in for such a key, from the class or from Debezium, is a dead letter, and no
+  consumer gets it.
+- An update of such a key that `row_key` does not name is a dead letter. Consumers get the new row,
+  and keep the old one.
+- An update without its old row gives one warning, unless the key is the primary key.
+
+Debezium fills a `NOT NULL` column that PostgreSQL has not logged with its default or zero. The
+source takes those values for stand-ins if the deleted row has no others beside its primary key. A
+pipeline on Spark checks only the columns in `row_key`.
+
+With `row_key`, the tombstone of the old row has twice the offset as its `event.seq`, and the new
+row has one more.
+
+If a condition drops a deletion for lack of a value, and a keyed sink or table is downstream, the
+source reports it: as a dead letter if no subscriber takes the deletion, and otherwise by one
+warning. The source checks only the conditions that are pushed to it, and not on Spark.
 """
 
 from __future__ import annotations

@@ -1,4 +1,25 @@
-"""The formats and compressions of files, by their names and their first bytes."""
+"""The formats and compressions of files, by their names and their first bytes.
+
+If neither `format` nor the suffix names a format, the content decides between JSON, a table and
+lines. One column of words is a table unless the name suggests a log, as `.log` and `.txt` do. If a
+JSON log begins with a plain-text banner, the banner's lines are bad records. If the file has only
+the banner when the source opens it, the source chooses `lines`: give `format=jsonl`.
+
+With `records`, the JSON array may have any size, and the object's other keys are ignored. An object
+without that array, or with another array or object before it, is a bad record.
+
+In CSV:
+- An empty cell is `""` for a string, and otherwise None or the field's default. Title rows and
+  empty rows are skipped.
+- A later header, as a restarted logger or `cat` leaves it, names the columns below it. It may
+  reorder, add or drop columns.
+- If the header of a followed file is unclear, the source waits for 30 lines before it decides,
+  unless you give `header`.
+- Without a declared type, `3.120.400` is a string. It is a number if the file has semicolons or
+  decimal commas, and the column has no value such as `1.2.3`.
+- On an `ab.Json` channel, the first 2 MiB of each file decide how its columns are read. Numbers
+  keep their digits, but a sink writes None, booleans and dates in its own spelling.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,13 @@
 
 That calendar is Julian before 1582-10-15. Until 1900, its timestamps also depend on Java's table of
 the writer's time zone, which old files do not even name. So they are refused, not converted.
+
+Spark 2 writes that calendar, as do Spark 3.0 for INT96 and later versions in the rebase mode
+`LEGACY`. If a file's footer shows this, a date before 1582-10-15 is a bad record. So is a timestamp
+before 1900, or before 1582-10-15 if the footer names UTC as the writer's zone. Later values and
+`TIMESTAMP_NTZ` are read as usual. To read the old values, copy the file with Spark, with
+`spark.sql.parquet.datetimeRebaseModeInWrite` and `spark.sql.parquet.int96RebaseModeInWrite` set to
+`CORRECTED`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,25 @@
-"""Finds followed files by their content, and tells copies of them from new files."""
+"""Finds followed files by their content, and tells copies of them from new files.
+
+A followed path may appear later. Until then, a warning and the `error` in the source's status name
+it: at once if its folder is missing, and otherwise after 10 s.
+
+The source recognises files by their content, also across restarts. When a file is:
+- renamed, or copied and truncated, the source reads the rest of the old file and then the new file.
+  It skips the NUL bytes that a truncation can leave.
+- written to after its rotation, the source reads these lines too, for the last 8 files of each
+  name.
+- compressed with gzip, zstd, bzip2 or xz, the source does not read it again.
+- rotated into an archive that the source cannot read, such as ZIP, the source reports a gap
+  `source_changed` with the next file, unless a ZIP archive has only files that it has read.
+- copied to a name such as `app.log.bak`, the source logs a warning and does not read the copy.
+- copied to an unrelated name and kept, the source reads the copy as a new file, after 2 s.
+- begun with the header or banner of another file, the source reads it as a new file.
+- succeeded by a CSV file without a header, the source keeps the earlier header.
+- removed before it is read to its end, the source reports a gap `source_changed`, if it notices.
+
+A log and its rotations are one partition, so old rotations hold no watermark. Any other followed
+file is a partition of its own, and holds the watermark until it is removed or idle.
+"""
 
 from __future__ import annotations
 

@@ -25,15 +25,23 @@ MEMBER = 4 << 20  # bytes that are compressed at a time
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
+    # By default the suffix decides. A folder without a suffix gets JSON Lines.
     format: Format | None = None
-    compression: Compression | None = None
+    compression: Compression | None = None  # By default the suffix decides.
+    # What to do with an existing file. `create` refuses it.
     mode: Literal["create", "append", "overwrite"] = "create"
+    # CSV: the character between cells. By default a comma, or a tab for `tsv`.
     delimiter: str | None = None
+    # CSV: put `'` before a string that a spreadsheet would run as a formula.
     escape_formulas: bool = True
+    # CSV: the columns with which a new file begins, even if the first events lack them.
     columns: str | tuple[str, ...] = ()
+    # Begin a new file after this many bytes. For a folder the default is 128 MiB.
     roll_bytes: Annotated[int, msgspec.Meta(gt=0)] | None = None
+    # Begin a new file after this many seconds. For a folder the default is 60.
     roll_seconds: Annotated[float, msgspec.Meta(gt=0, le=1e9)] | None = None
-    partition_by: str | tuple[str, ...] = ()
+    partition_by: str | tuple[str, ...] = ()  # Top-level fields whose values name the folders.
+    # All brokers see the same files at this path, so the sink may move or be divided.
     shared: bool = False
 
     def __post_init__(self) -> None:

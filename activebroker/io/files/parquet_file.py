@@ -1,4 +1,34 @@
-"""Opens a Parquet file, and finds what an event type for some files must hold."""
+"""Opens a Parquet file, and finds what an event type for some files must hold.
+
+Without a declared type, `activebroker run` makes one from the schemas of all files that exist when
+it starts. All its fields are optional. A filter sees:
+- numbers, strings, binary, dates, times, timestamps, durations and UUIDs as Python values, and a
+  category as its value;
+- a list as a `list`, a map as a `dict`, and JSON as the parsed value;
+- a struct as an object, or as a `dict` inside a list or map, or if the filter reads it by key;
+- a `uint64` with values from 2⁶³ on as an `int` in a field of `Json`;
+- a decimal whose values need more than 38 digits as a string.
+
+If the schemas differ, the type has all their columns, each in the narrowest type that holds all
+files' values. A column without such a type, such as integers in one file and strings in another, is
+`Json`. A second column with the name `a` is called `a_1`. The type is inferred from values instead
+if some sources are not Parquet, or if the filter reads a key of a map or of a JSON column as an
+attribute.
+
+A row is a bad record if it comes from a later file and does not fit, if it has a string that is not
+valid UTF-8, or if it has a timestamp outside the years 1 to 9999.
+
+A Parquet sink of that run writes the names and types of the source, and the metadata of pandas,
+Spark and GeoParquet. If a filter writes a value that a column cannot hold, the column widens, as
+from `int8` to `int64`. For a filter that may change values, decimals have 18 digits after the
+point, if the values fit that precision. Categories lose their order. What pyarrow reads as plain
+bytes, such as DuckDB's `INTERVAL`, is written as bytes.
+
+On a channel of `ab.Json`, a sink writes fractions as doubles, and a number that a double would
+round is a dead letter. With a type that `run` infers from JSON or CSV, that number is a bad record,
+unless a filter makes events of another type. Declare a `Decimal` field to keep its digits, or a
+`float` to round it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,13 @@
-"""The columns that Hive, Spark and others keep in the names of folders: `region=eu/`."""
+"""The columns that Hive, Spark and others keep in the names of folders: `region=eu/`.
+
+- If a file has a column of the same name as a folder, the source uses the file's column.
+- For a declared field, the source converts the folder's value as it would a CSV cell.
+- Otherwise a column has integers, floats or booleans if all folders of the data set spell such
+  values, and else strings. `month=01` and `day=2026-01-02` are strings. In `activebroker run`, a
+  column such as `month=01` has integers if `--where` compares it with a number.
+- `__HIVE_DEFAULT_PARTITION__` and `NULL` are None, and `%2F` is `/`.
+- Text files do not get these columns; the source logs a warning.
+"""
 
 from __future__ import annotations
 

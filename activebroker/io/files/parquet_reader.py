@@ -1,4 +1,22 @@
-"""Reads a Parquet file, without the row groups that nobody wants."""
+"""Reads a Parquet file, without the row groups that nobody wants.
+
+The source reads only the footers of files whose folders rule out the predicate. On typed channels
+it also skips row groups, by the statistics of top-level fields that need no conversion.
+
+Python's timestamps, times and durations have microseconds, so filters and predicates see
+nanoseconds rounded down. What sinks write depends on the channel's type:
+- A type made by `run` keeps all nine digits in a hidden field, such as `_ns_at`, unless a filter
+  changes the value. `run` adds that field only if the first 16 million values have digits below
+  microseconds. If such digits first occur later, that row is a bad record. A row is a dead letter
+  if the sink's column cannot hold its digits, as with timestamps in PostgreSQL, Delta and Avro. To
+  round, declare a type.
+- On `ab.Json` the value is a string with all nine digits. A timestamp column in PostgreSQL or Delta
+  keeps six, or refuses the value with `round=false`.
+- A declared type has microseconds, and the source logs a warning.
+
+An INT96 timestamp, as Spark, Hive and Impala write it, may be of any year. It has no time zone,
+unless a declared field has one; then it is read as UTC.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,22 @@
-"""The folder of each event, named as Hive names it: `day=2025-01-31/region=eu/`."""
+"""The folder of each event, named as Hive names it: `day=2025-01-31/region=eu/`.
+
+- A string, number, boolean, date or timestamp is spelt as in JSON. `/`, `%`, `:`, quotes, control
+  characters and the like are percent-encoded.
+- None, a missing key and `""` give `day=__HIVE_DEFAULT_PARTITION__`. The source restores `""`;
+  other readers see null.
+- An event is a dead letter if its value is a list or an object, or makes a name exceed 255 bytes or
+  the path 900.
+- Text files keep the fields. Parquet files leave them out, and readers infer their types from the
+  folders, so the string `"7"` comes back as a number unless you declare a type.
+- The sink stages and names its files as in a bucket. It only adds files, also under
+  `activebroker run`, and refuses `mode=overwrite` and `mode=create`. Events keep their order within
+  a folder.
+- `roll_bytes` counts the staged bytes of all folders together. Each roll writes a file into every
+  folder that has new events, and the sink takes no events meanwhile. It logs a warning above 1,000
+  files.
+- At several places, the events of a folder go to one writer. A sink whose only field is the current
+  day thus uses one writer at a time.
+"""
 
 from __future__ import annotations
 

@@ -21,8 +21,11 @@ CHUNK = 2 << 20  # bytes that are read at a time; with 4 MiB, page faults cost a
 
 
 class Options(ReadOptions, frozen=True):
+    # By default the suffix decides, or else the content. `syslog`, `combined` and `logfmt` are
+    # never detected.
     format: Format | Literal["lines", "syslog", "combined", "logfmt"] | None = None
-    follow: bool = False
+    follow: bool = False  # Keep waiting for new records and new files.
+    # All brokers see the same files at this path, so the source may move or be divided.
     shared: bool = False
 
     def __post_init__(self) -> None:

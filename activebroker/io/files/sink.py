@@ -1,4 +1,19 @@
-"""The sink of files and pipes."""
+"""The sink of files and pipes.
+
+- After a crash, the sink rewrites the uncommitted end of a growing file. Appending to Parquet
+  rewrites the whole file.
+- A folder's suffix names its format, as in `out.parquet/` and `out.csv.gz/`.
+- For dicts, the first events fix the CSV columns, and Parquet columns widen. An event that does not
+  fit is a dead letter. If `activebroker run` forwards the records of JSON files that it does not
+  follow, it reads them twice, and gives up to 1,000 keys a column each.
+- The sink warns at the first string that it escapes as a formula. It escapes none that
+  `activebroker run` copies from CSV.
+- CSV has no types and no null. The sink warns once of a value that a source would read back as
+  another, such as None among strings, or the string `"12345"` without a declared type.
+- At several places, the sink needs `partition_by` or a path that ends in `/`, and takes no `mode`
+  but `append`. Each writer adds its own files. For dicts, each writer finds its own columns:
+  declare a type if all files must have the same schema.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +49,7 @@ _LASTING = {
 
 
 class FileSink(DivisibleSink):
-    """Writes JSON Lines, JSON, CSV, TSV and Parquet; see docs/guide/connectors.md."""
+    """Writes JSON Lines, JSON, CSV, TSV and Parquet; see docs/connect/files.md."""
 
     def __init__(self, url: Url) -> None:
         super().__init__(url)

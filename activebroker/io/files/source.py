@@ -1,4 +1,30 @@
-"""The source of files, folders, patterns and pipes."""
+"""The source of files, folders, patterns and pipes.
+
+- In a folder, the source skips names that begin with `.` or `_`. After the source has ended,
+  `resume()` reads the records that were added since.
+- Without `follow`, rotations are read oldest first: `app.log.2.gz`, `app.log.1`, `app.log`. Names
+  such as `data.csv.1` and `data.csv.2` count as rotations only if the source also has `data.csv`,
+  or another log's rotations. A source keeps the order with which it began.
+- In the output of a Spark streaming query, the source reads only the files that `_spark_metadata`
+  lists as committed, even if the folder was moved. It warns once if it skips others. When
+  following, it reads each file after its commit.
+- The source fails if a file disappears or is replaced before it is read to its end, or if an
+  archive is truncated. It also fails if a file is changed or added that sorts before the last 16
+  files it has read.
+- If a source without `follow` restarts and its unread files have changed, other than by growth at
+  the end of their list, it reports a gap `source_changed`. Uncommitted records may then repeat.
+- The source detects changes only in a file's first 1,024 bytes, and in the 256 bytes before the
+  read position.
+- Without `follow`, up to four cores search one file of JSON Lines or a text log, up to 24 MiB
+  ahead, while the search rules out at least seven lines in eight.
+- To resume in an archive, the source decompresses it from the start.
+- From a pipe, the source reads zstd in pieces of 64 KiB, and Parquet only once the pipe is closed.
+- The source retries after a disk error. If a retry cannot cure the error, the source fails and
+  keeps its position.
+- At several places, each reader is one partition, and reads whole files in their order. A file's
+  name decides its reader. A source that follows runs at one place, because another reader would
+  repeat a file that is renamed.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +71,7 @@ log = logging.getLogger(__name__)
 
 
 class FileSource(MeasurableSource, ColumnarSource, ExpectantSource, DivisibleSource):
-    """Reads JSON Lines, JSON, CSV, TSV, Parquet and lines of text; see docs/guide/connectors.md."""
+    """Reads JSON Lines, JSON, CSV, TSV, Parquet and lines of text; see docs/connect/files.md."""
 
     # A later run continues from its positions. So a last line without a newline waits while its
     # file is fresh, and is not taken for a record.

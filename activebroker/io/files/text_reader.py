@@ -1,7 +1,68 @@
-"""Reads a file of text, compressed or not.
+r"""Reads a file of text, compressed or not.
 
-Its content begins after any NUL bytes: a writer without O_APPEND leaves these before its next line
-when its file is truncated.
+A file's content begins after any NUL bytes: a writer without O_APPEND leaves these before its next
+line when its file is truncated. Lines end with LF or CRLF, or with CR if the first line does. Empty
+lines are skipped.
+
+The format `syslog` reads RFC 3164, RFC 5424, and rsyslog's files with traditional or RFC 3339
+timestamps. It also reads Cisco's headers, epoch times, and RFC 5424 with missing or malformed
+structured data. Whatever else follows a priority is the `message`. The fields are:
+- `time`: a timestamp, or None. An offset or a common zone name after it, such as `UTC`, `CEST` or
+  `PDT`, takes precedence over `zone`. For an ambiguous name (`AST`, `BST`, `CST`, `IST`) or a
+  custom one, give `zone`.
+- `host`, `program`, `msgid`: strings.
+- `pid`: a number, or None; a string if the sender's is no number.
+- `message`: the text, without spaces around it. A truncated UTF-8 character becomes U+FFFD.
+- `repeats`: 5 for `message repeated 5 times: [ … ]`, and otherwise 1. The older
+  `last message repeated 5 times` also sets it, but has neither the program nor the text.
+- `facility`, `severity`: numbers; None without a priority such as `<38>`, which files usually lack.
+- `data`: RFC 5424's structured data as `{id: {name: value}}`, or None. A repeated name has a list.
+
+The format `combined` also reads the common log format. A line that begins with a virtual host or
+with several addresses needs a `pattern`. Besides `time`, the fields are:
+- `ip`, `user`, `request`, `referer`, `agent`: strings. `\"` and `\x22` are decoded; bytes that are
+  not UTF-8 stay escaped.
+- `method`, `path`, `protocol`: the parts of `request`, or empty if it is not HTTP. `path` keeps its
+  query and percent-encoding.
+- `status`, `bytes`: numbers; `-` is 0 bytes.
+- `extra`: whatever follows the agent, unparsed.
+
+In `logfmt`, a line must begin with a `key=value`. A key without a value is `""`, and of a repeated
+key the last counts. Without a declared type, unquoted numbers, `true` and `false` are converted.
+`007` stays a string, but `1.10` becomes 1.1: declare `str` to keep it.
+
+A `pattern` is searched anywhere in the record, unless it begins with `^`. A declared type converts
+each group; an empty group or `-` is None for an optional field other than a string. Without a
+declared type, a group such as `\d+` or `[\d.]+` gives numbers, and other groups give strings.
+
+Timestamps:
+- The field `time` is converted to UTC if it has the form of ISO 8601, `31/Dec/2026:10:00:00 +0100`
+  or `Dec 31 10:00:00`. It is an ISO 8601 string unless you declare a `datetime`; a naive `datetime`
+  has UTC. In the hour that repeats when clocks go back, `zone` gives the earlier time.
+- Without a year, a file's first line gets the latest year that puts it at most a day after the
+  file's modification time, or after the present for a pipe. Later lines continue from that date
+  across New Year, also after a restart.
+- Leave out `year` for a log that you follow, since it applies to each new file too.
+- 29 February in a year that has none is a dead letter. A file that already spans more than 364 days
+  gets wrong years: split it.
+
+With `multiline`, a record's lines are joined with `\n`, which `.` matches. A record is complete
+when the next one begins, its file ends or is rotated, or `multiline_timeout` passes. A restart
+before then reads the whole record again. Lines that come after the timeout, or in the next file,
+form a record of their own, which is a dead letter if it does not fit. A crash does not change the
+lines of a record that the timeout has completed. A record over 16 MiB is one dead letter.
+
+The source searches the raw bytes for up to 64 strings of `==`, `in`, `startswith` and `endswith` on
+fields other than `time`, and for the codes that satisfy a comparison on the `status` of `combined`.
+For other conditions, including `lower()` and regular expressions, it extracts only the predicate's
+fields from each line, which is somewhat slower than a plain Python loop. That works for ASCII lines
+of a `pattern`, and for the usual lines of `combined` and RFC 3164. Other records, and all of
+`logfmt`, are parsed whole, at several times the cost. `python -m benchmarks.connectors.text_logs`
+measures both cases.
+
+A parsed record that does not fit is a dead letter with its text and line number. A malformed line
+without the predicate's strings goes unnoticed. The first line of a file is always parsed, so a
+wrong format is reported.
 """
 
 from __future__ import annotations

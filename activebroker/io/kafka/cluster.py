@@ -206,7 +206,7 @@ class Cluster:
         code, last = error.code(), self._reports.last
         text = self._reports.scrubbed(f"Cannot {doing} at {self.url}: {error.str().rstrip('.')}.")
         if code in _DENIED:
-            remedy = "Grant the rights that docs/guide/kafka.md lists."
+            remedy = "Grant the rights that docs/connect/kafka.md#log-in lists."
             return ConnectorFailed(f"{text} {remedy}", cause="access_denied", code=error.name())
         if code in _INVALID:
             return ConnectorFailed(text, cause="invalid", code=error.name())

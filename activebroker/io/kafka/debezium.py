@@ -1,4 +1,16 @@
-"""Makes rows and deletions of Debezium's change events, in JSON or Avro."""
+"""Makes rows and deletions of Debezium's change events, in JSON or Avro.
+
+- JSON may come with or without `schema` and `payload`.
+- A null record gives nothing if it directly follows its delete, and otherwise a tombstone with the
+  key's columns.
+- Heartbeats, transaction markers, schema changes and logical messages give nothing.
+- An update with `__debezium_unavailable_value` (TOAST) in a field of the channel takes that value
+  from `before`. If `before` lacks it, the update is a dead letter; `REPLICA IDENTITY FULL` avoids
+  that.
+- If a delete has only the primary key, the other fields of a class get their defaults, or else
+  None, zero or an empty value. An enum, UUID or nested class needs a default.
+- Adding a window, or its source, logs a warning if the source has no `op_field`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,31 @@
-"""The fields of events that a sink writes as keys, headers and timestamps."""
+"""The fields of events that a sink writes as keys, headers and timestamps.
+
+A sink writes a key or header as it is if the field is `bytes`, as UTF-8 if it is a string, and
+otherwise as JSON. To relay binary or Avro keys, declare the field as `bytes`.
+
+With `key="id"`, a source leaves the value unchanged if it has an `id` that agrees with the key, as
+`"id":284` does with `284`. Otherwise the source adds or replaces the field. Without a declared
+type, that field is then a string, also in a tombstone, so declare the type if a filter or table
+must match tombstones with numeric ids. Headers are treated like keys.
+
+A source gives `timestamp` as milliseconds to an `int`, and otherwise as ISO 8601 in UTC, which fits
+a `datetime` with a zone. A sink takes a datetime, an ISO string or an epoch number, in UTC unless
+it has a zone. A missing time is a dead letter, as is one outside the topic's
+`message.timestamp.before.max.ms` and `after.max.ms`; a tombstone gets the present instead. Kafka's
+retention counts from this timestamp.
+
+Tombstones:
+- A record whose values are all null is not a tombstone.
+- The fields of a class other than key and headers need defaults. If such a default would be the key
+  of a sink or table downstream, the tombstone is a dead letter.
+- The mark stays with the event through filters, moves and logs.
+  `event.replace(content, tombstone=...)` changes it.
+- A Kafka sink makes a dead letter of a tombstone without a key.
+- Sinks other than Kafka and PostgreSQL log a warning at their first tombstone, and write its
+  content as an ordinary record. HTTP clients also get the content without the mark.
+- At an `Aggregate`, `IntervalJoin` or `Pattern`, a tombstone is a dead letter, since these filters
+  cannot retract the row that it deletes.
+"""
 
 from __future__ import annotations
 

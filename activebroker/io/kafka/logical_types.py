@@ -1,4 +1,21 @@
-"""Decodes the logical types of Debezium and Kafka Connect."""
+"""Decodes the logical types of Debezium and Kafka Connect.
+
+The record's schema decides the values:
+- A decimal is a JSON number with all digits; a class may declare `Decimal`, which is exact, or
+  `str`. On `ab.Json`, Python code gets the nearest float. If that differs, the source warns, and a
+  Parquet sink makes a dead letter.
+- JSON is the document, or its text for a `str`. The document `null` is None, like SQL's NULL.
+- A bit string is a string such as `"0101"`, padded to the column's declared length; a class may
+  declare `int` or `bytes`.
+- Binary is Base64; a class may declare `bytes`.
+- A date, time, timestamp or interval is ISO 8601; a class may declare `date`, `time`, `datetime` or
+  `timedelta`. An infinite date is a dead letter.
+
+JSON without schemas has neither scales nor units, so the source logs a warning, and values stay
+Base64 and numbers. With a class, a `date` counts days, and the unit of a `datetime` follows from
+its magnitude, which is wrong or refused for 1966 to 1973. A `Decimal` in Base64, or a number for a
+`time` or `timedelta`, fails the source.
+"""
 
 from __future__ import annotations
 

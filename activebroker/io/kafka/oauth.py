@@ -1,4 +1,13 @@
-"""The tokens of SASL/OAUTHBEARER, from a function of the user's."""
+"""The tokens of SASL/OAUTHBEARER, from a function of the user's.
+
+The function returns a token and its expiry in seconds since 1970, and optionally a principal and a
+dict of SASL extensions. It is pickled and stored with the connector. A function that is given by
+its name is loaded where the connector runs.
+
+The connector renews the token before it expires, also while idle, and retries if the function
+raises. Give the function's requests a timeout. Tokens are removed from errors and logs. For plain
+client credentials, librdkafka's `sasl.oauthbearer.*` settings need no function.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,19 @@
 """Confluent's wire format: a zero byte, the id of a schema in a registry, for Protobuf the indexes
-of a message type in that schema, and the datum."""
+of a message type in that schema, and the datum.
+
+- A source decodes each record by its own schema and that schema's references. Avro and Protobuf are
+  decoded in full before the predicate applies. Avro defaults of the wrong type are ignored.
+- A sink omits fields that its schema lacks. A value that an Avro type would round, or whose offset
+  from UTC it would drop, is a dead letter. In a union, a sink takes a branch that keeps the value.
+- On `ab.Json`, floats keep NaN and the infinities; a sink that writes them as JSON warns once.
+  Bytes are Base64, also from Debezium, so a PostgreSQL sink may need `base64=FIELD`.
+- A sink validates events against a JSON Schema, and resolves `$ref` only in the registry. A source
+  does not validate.
+- Protobuf needs a registry that returns compiled schemas for `format=serialized`. If yours returns
+  `.proto` text, as Apicurio 2.3 does for schemas that were registered as text, give `descriptor`
+  too. The source then reads only the type `message`, which must have the same place in its file as
+  the producer's.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,21 @@
-"""The topics that a source reads, and the names of their partitions."""
+"""The topics that a source reads, and the names of their partitions.
+
+- A path that begins with `^` is a regular expression for the whole name, such as `^orders-(eu|us)`.
+  Write `?` as `%3F`.
+- A pattern leaves out `activebroker-marks`, and names that begin with `_` unless the pattern does
+  too.
+- The source looks for new topics at least every 5 s, and reads them from their start, whatever
+  `start` says. A topic that is created and deleted between two looks goes unnoticed.
+- Each partition is a supplier, `SOURCE/TOPIC/PARTITION/ID`. When a topic is deleted, the source
+  reconnects and ends these suppliers. Each gets a gap `source_changed` from its next offset, since
+  Kafka no longer says where the partition ended.
+- A topic that is created again is a new one. If that happens within one 5 s interval, some of its
+  records may also arrive under the old supplier.
+- One topic that is denied or unreadable fails the whole source.
+- `activebroker run` refuses a pattern that matches its own output, and a source logs a warning if
+  such a sink runs in its process. A sink in another process, or under another host name, goes
+  unnoticed.
+"""
 
 from __future__ import annotations
 

@@ -37,16 +37,22 @@ _RESERVED = {
 
 
 class Options(msgspec.Struct, kw_only=True, frozen=True):
+    # The format of values. By default it follows from `registry` and `descriptor`.
     format: Literal["json", "avro", "protobuf", "json-schema"] | None = None
-    descriptor: Name | None = None  # the path of a FileDescriptorSet
-    message: Name | None = None
-    oauth_cb: Any = None  # a function, or its name
-    timestamp: Name | None = None  # a field
+    # The path of a Protobuf FileDescriptorSet, where the connector runs.
+    descriptor: Name | None = None
+    message: Name | None = None  # The Protobuf message type. Needed if the descriptor has several.
+    # A function that returns OAuth tokens, or its name as `module:NAME` or `FILE.py:NAME`.
+    oauth_cb: Any = None
+    timestamp: Name | None = None  # The field for the record's timestamp.
+    # The URL of a schema registry. Options named `registry.NAME` configure its client.
     registry: Name | None = None
-    key: Name | None = None  # a field
-    headers: str | list[str] = ""  # each `field` or `header:field`
-    tls: bool = False
-    timeout: Annotated[float, msgspec.Meta(ge=0.1, le=600)] = 8.0  # seconds, for each answer
+    key: Name | None = None  # The field for the record's key.
+    # The fields for headers, each as `field` or `header:field`, as in `tenant,trace-id:trace`.
+    headers: str | list[str] = ""
+    tls: bool = False  # Connect with TLS. Any `ssl.*` option implies it.
+    # Seconds without an answer, after which the connector reconnects.
+    timeout: Annotated[float, msgspec.Meta(ge=0.1, le=600)] = 8.0
 
     @property
     def header_fields(self) -> dict[str, str]:
@@ -57,19 +63,27 @@ class Options(msgspec.Struct, kw_only=True, frozen=True):
 
 
 class SourceOptions(Options, kw_only=True, frozen=True):
+    # The Kafka group to which offsets are copied; by default `activebroker-ID`. A new source starts
+    # at the group's offsets. If the group has offsets for only some partitions, the others start at
+    # their first record.
     group: Name | None = None
-    start: Any = "earliest"  # or "latest", or a time
-    follow: bool = True
+    # Where a new source begins if its group has no offsets: `earliest`, `latest`, or a time with a
+    # zone.
+    start: Any = "earliest"
+    follow: bool = True  # False stops at the topic's present end.
+    # `skip` reports records that Kafka deleted before they were read, and continues.
     on_data_loss: Literal["fail", "skip"] = "fail"
+    # `skip` makes dead letters of a topic that cannot be read.
     on_unreadable: Literal["fail", "skip"] = "fail"
+    # `registry`, also spelled `avro`, reads keys that have schema ids.
     key_format: Literal["string", "avro", "registry"] = "string"
-    tombstones: bool = True
-    unwrap: Literal["debezium"] | None = None
-    op_field: Name | None = None
-    row_key: str | list[str] = []  # columns; an update of one also deletes the old row
-    payload: Name | None = None  # the field for a bare value
-    topic_field: Name | None = None
-    exclude: str | list[str] = []  # topics or patterns
+    tombstones: bool = True  # False leaves out records without a value, and Debezium's deletes.
+    unwrap: Literal["debezium"] | None = None  # Turn change events into rows.
+    op_field: Name | None = None  # The field for Debezium's operation: `c`, `r`, `u` or `d`.
+    row_key: str | list[str] = []  # Debezium's columns whose update also deletes the old row.
+    payload: Name | None = None  # The field for a bare value such as `21.5`, as for MQTT.
+    topic_field: Name | None = None  # The field for the topic's name.
+    exclude: str | list[str] = []  # The topics or patterns that a topic pattern leaves out.
 
     @property
     def stride(self) -> int:
@@ -90,11 +104,12 @@ class SourceOptions(Options, kw_only=True, frozen=True):
 
 
 class SinkOptions(Options, kw_only=True, frozen=True):
+    # The schema to register and write with. By default the subject's latest is used.
     schema: Name | dict[str, Any] | None = None
-    subject: Name | None = None
-    marks_topic: Name = MARKS
-    transactions: bool = True
-    omit: str | list[str] = []  # fields that the value does not get
+    subject: Name | None = None  # The subject in the registry. By default `TOPIC-value`.
+    marks_topic: Name = MARKS  # The topic in which the sink records its progress.
+    transactions: bool = True  # False writes without transactions, at least once.
+    omit: str | list[str] = []  # Top-level fields to leave out of a JSON value.
 
 
 T = TypeVar("T", bound=Options)

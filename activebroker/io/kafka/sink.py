@@ -1,4 +1,17 @@
-"""The Kafka sink. Events and their mark are written in one transaction, if it has those."""
+"""The Kafka sink. Events and their mark are written in one transaction, if it has those.
+
+- Keys are partitioned as by the Java client. Oversized events, and keyless ones on a compacted
+  topic, are dead letters.
+- The first sink creates the marks topic with three replicas if the cluster allows that, and never
+  with fewer than its output topic has. A sink warns if an existing marks topic has fewer.
+- A sink that crashes in a commit keeps other sinks with the same marks topic from opening for up to
+  60 s.
+- Each shard of a divided sink has its own transactional id. The shards write to the same
+  partitions, so `read_committed` consumers wait for the slowest shard's transaction.
+- Without transactions, a commit waits until all records are acknowledged. If the service does not
+  tell the topic's configuration, the sink assumes a limit of 1,000,000 bytes; `message.max.bytes`
+  lowers that.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,17 @@
-"""What the reason codes of MQTT 5 mean for a connector. The client translates those of 3.1.1."""
+"""What the reason codes of MQTT 5 mean for a connector. The client translates those of 3.1.1.
+
+- If the server is busy, unavailable, shutting down, over a quota or rate, says to use another
+  server, or gives an unspecified error, the connector retries. A sink slows down and continues at
+  the refused message; messages that overtook it are sent again.
+- A message that is not authorized, too large, or has an invalid topic or payload becomes a dead
+  letter.
+- If the server disconnects without a reason, the sink sends an accepted message twice more, as a
+  test. If the server takes that message and disconnects three times for the suspect one, the
+  suspect becomes a dead letter. If the server has never accepted a message, 20 s of disconnections
+  suffice.
+- A wrong login, a ban, a denied subscription, a missing feature or "server moved" fails the
+  connector.
+"""
 
 UNSPECIFIED, IMPLEMENTATION_SPECIFIC = 0x80, 0x83
 UNSUPPORTED_VERSION, QUOTA_EXCEEDED, SERVER_MOVED = 0x84, 0x97, 0x9D

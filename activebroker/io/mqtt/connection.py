@@ -25,8 +25,10 @@ TIMEOUT = 10.0  # seconds for an answer of the server
 
 
 class MqttOptions(PayloadOptions, kw_only=True, frozen=True):
-    version: Literal["5", "3.1.1", 5] = "5"
+    version: Literal["5", "3.1.1", 5] = "5"  # The version of the protocol.
+    # The client's id at the server. By default it is generated.
     client_id: Annotated[str, msgspec.Meta(min_length=1, max_length=10_000)] | None = None
+    # Seconds between pings on an idle connection.
     keepalive: Annotated[int, msgspec.Meta(ge=1, le=65_535)] = 5
 
     @property

@@ -35,8 +35,9 @@ _FRAMING = 10  # bytes of a packet beside its topic and payload, at most
 
 
 class MqttSinkOptions(MqttOptions, kw_only=True, frozen=True):
-    retain: bool = False
-    window: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 100
+    retain: bool = False  # Ask the server to retain each message.
+    window: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 100  # The most messages in flight.
+    # The largest packet to send. A lower limit that the server announces also applies.
     max_bytes: Annotated[int, msgspec.Meta(ge=1, le=LARGEST)] = LARGEST
 
 

@@ -33,10 +33,13 @@ _MOST_FIELDS = 6  # for which all filters that a topic matches are listed
 
 
 class MqttSourceOptions(MqttOptions, kw_only=True, frozen=True):
+    # Seconds for which the server queues messages while the source is away.
     session_expiry: Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)] = 24 * 60 * 60
+    # The most messages in flight, with MQTT 5.
     window: Annotated[int, msgspec.Meta(ge=1, le=65_535)] = 1_000
-    retained: bool = True
-    payload: str | None = None
+    retained: bool = True  # Read retained messages.
+    payload: str | None = None  # The field for a bare payload such as `21.5`.
+    # The most subscriptions. 0 turns narrowing by the predicate off.
     max_filters: Annotated[int, msgspec.Meta(ge=0, le=1_000)] = MOST_FILTERS
 
 

@@ -34,10 +34,10 @@ _PASSING = {10002, 10005, 10026, 10070}
 
 
 class NatsOptions(PayloadOptions, kw_only=True, frozen=True):
-    jetstream: bool = True
-    token: str | None = None
-    creds: str | None = None  # a file with a user's JWT and seed
-    tls: bool = False
+    jetstream: bool = True  # False uses core NATS.
+    token: str | None = None  # A token to log in with.
+    creds: str | None = None  # A credentials file, with a user's JWT and seed.
+    tls: bool = False  # Require TLS.
 
 
 def check_url(url: Url, options: NatsOptions) -> None:

@@ -45,6 +45,8 @@ _ESCAPE = re.compile(r"\\(?:u(00[01][0-9a-f]{5}|[0-9a-f]{4})|(.))")
 
 
 class NatsSinkOptions(NatsOptions, kw_only=True, frozen=True):
+    # The most messages in flight. By default 256 at a standalone server from 2.10.22, and otherwise
+    # 1.
     window: Annotated[int, msgspec.Meta(ge=1, le=10_000)] | None = None
 
 

@@ -27,11 +27,13 @@ if TYPE_CHECKING:
 
 
 class NatsSourceOptions(NatsOptions, kw_only=True, frozen=True):
-    stream: str | None = None
-    start: Literal["earliest", "latest"] = "earliest"
-    follow: bool = True
+    stream: str | None = None  # The JetStream stream. By default it is found by the subject.
+    start: Literal["earliest", "latest"] = "earliest"  # Where a new JetStream source begins.
+    follow: bool = True  # False stops at the stream's present end.
+    # `skip` reports messages that the stream removed before they were read, and continues.
     on_data_loss: Literal["fail", "skip"] = "fail"
-    payload: str | None = None
+    payload: str | None = None  # The field for a bare payload such as `21.5`.
+    # The most subscriptions. 0 turns narrowing by the predicate off.
     max_filters: Annotated[int, msgspec.Meta(ge=0, le=1_000)] = MOST_FILTERS
 
 

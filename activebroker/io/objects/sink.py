@@ -1,4 +1,26 @@
-"""The file sink, with a bucket as its storage."""
+"""The file sink, with a bucket as its storage.
+
+- A single object that exists fails the sink, unless `mode=overwrite`. `activebroker run --data`
+  needs a folder, because an object cannot be appended to.
+- In a folder, files are named `part-TIME-SINK-ROLL-NUMBER.parquet`. Several sinks, or the writers
+  of a divided sink, can share a folder, each with its own `SINK`.
+- Until they are rolled, committed events wait in `_activebroker/SINK/`. Delete that folder once the
+  sink has finished and will not resume.
+- A commit, about once a second while events flow, takes 2 PUTs, and one more for each 16 MiB. A
+  roll takes a GET for each commit, a PUT for each file, 2 more PUTs and a bulk DELETE.
+- Conditional PUTs shut out a broker that was declared dead. The sink warns at its start if the
+  server ignores `If-Match` or `If-None-Match`.
+- If a sink is killed and never resumes, its unrolled events appear in no file. The next sink in
+  that folder logs a warning.
+- After a move, a sink opens with its next event. Its unrolled events appear only then, or when you
+  close the sink.
+- A roll needs temporary disk space (`TMPDIR`) for its rows and its files. The sink retries while
+  that disk is full.
+- The files of a roll appear one by one. If you remove a file before its roll is complete, a
+  recovery writes it again.
+- Files over 32 MiB are uploaded in parts, after a check that the name is free. Two sinks that
+  complete the same single object of that size at the same time can both succeed.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +44,7 @@ PART = 32 << 20  # a larger object is sent in parts, which obstore cannot do on 
 
 
 class ObjectSink(FileSink):
-    """Writes a folder of rolling files, or one object; see docs/guide/object-storage.md."""
+    """Writes a folder of rolling files, or one object; see docs/connect/buckets-and-delta.md."""
 
     def __init__(self, url: Url) -> None:
         self._bucket = Bucket(url)

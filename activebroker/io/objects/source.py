@@ -55,12 +55,16 @@ LISTED = 5000  # objects a second, on average, by a source that follows
 
 
 class ObjectOptions(Options, frozen=True):
+    # Seconds between listings: 1 while a table or an idle watermark waits, and at least 1 for each
+    # 5,000 objects.
     poll: Annotated[float, Meta(gt=0)] = 5.0
+    # Seconds that an upload may take. S3 dates a multipart upload from its start, so a slower one
+    # can be missed if it completes while the source is stopped, or while objects are being deleted.
     lateness: Annotated[float, Meta(ge=0, le=1e12)] = 3600.0
 
 
 class ObjectSource(MeasurableSource, ColumnarSource, DivisibleSource):
-    """Reads a key, a prefix or a pattern; see docs/guide/object-storage.md."""
+    """Reads a key, a prefix or a pattern; see docs/connect/buckets-and-delta.md."""
 
     guarantee = "exactly once"
 

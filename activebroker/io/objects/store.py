@@ -1,4 +1,13 @@
-"""The client of a URL's bucket: its options, its credentials, and which of its errors pass."""
+"""The client of a URL's bucket: its options, its credentials, and which of its errors pass.
+
+An option `store.NAME` is a setting of obstore, such as `store.request_payer` or Azure's
+`store.account_name`.
+
+A request times out when the server sends nothing for 60 s. An upload also gets the time that its
+bytes take at 0.5 Mbit/s; that time doubles after each timeout. Timeouts, resets, expired tokens and
+the statuses 429, 500 and 503 are retried with back-off. Wrong keys, a missing permission or bucket,
+and a wrong region fail the connector, which keeps its position.
+"""
 
 from __future__ import annotations
 
@@ -42,12 +51,16 @@ _LASTING = {  # a listing has one class for all errors, so their text decides
 
 
 class StoreOptions(msgspec.Struct, frozen=True):
+    # The URL of a server other than the cloud's own. For S3, by default `AWS_ENDPOINT_URL_S3`, else
+    # `AWS_ENDPOINT_URL`, else the `endpoint_url` of the profile's `services` or of the profile.
     endpoint: str | None = None
-    region: str | None = None
-    access_key_id: str | None = None
-    secret_access_key: str | None = None
-    session_token: str | None = None
-    profile: str | None = None
+    region: str | None = None  # By default `AWS_REGION`, else the profile's, else `us-east-1`.
+    access_key_id: str | None = None  # The id of an S3 key.
+    secret_access_key: str | None = None  # Its secret. Write it as `${NAME}`.
+    session_token: str | None = None  # The token of a temporary S3 key.
+    profile: str | None = None  # A profile in `~/.aws/credentials` or `~/.aws/config`.
+    # `none` is for a public bucket. `machine` ignores profiles, and allows the machine's role with
+    # an `endpoint`.
     auth: Literal["none", "machine"] | None = None
 
 

@@ -1,4 +1,33 @@
-"""The source and the sink of `postgresql://user@host/database`, on the client psycopg 3."""
+"""The source and the sink of `postgresql://user@host/database`, on the client psycopg 3.
+
+Other options are libpq's parameters, such as `sslmode`. Views, defaults and triggers run in the
+server's time zone, as they do for other clients. The tests use PostgreSQL 15, and PgBouncer 1.18 in
+transaction mode.
+
+The source:
+- It reads by a cursor, in pages of about 2 MiB, and learns of changed columns at each poll. A row
+  that does not fit is a dead letter; if none of the first 20 fits, the source fails.
+- On `ab.Json`, timestamps, NaN and infinities are strings; the source warns once of such a number.
+  An interval is a string such as `P1M2DT3.000000S`, and one with months does not fit a `timedelta`.
+- JSON's `null` and SQL's NULL are both None. A PostgreSQL sink restores JSON's `null` for an
+  unchanged row without a declared type, except inside a composite. Read from Parquet, it is NULL.
+- After a crash, it repeats the rows since its last stored position. Without a primary key, an
+  interrupted pass also repeats the rows that share the last `increasing` value, or all rows if
+  there is no such column. A predicate that widens during such a pass has the same effect. Rows that
+  the source has passed are not read again when the predicate widens.
+- Its `WHERE` clause has the predicate's comparisons with constants, `in`, and tests for None, on
+  columns of numbers, strings, booleans, dates and timestamps. The clause follows Python on NULL,
+  NaN, collations and padding, and the source applies the rest of the predicate itself. With a type
+  inferred from values, `activebroker run` sends at most conditions on strings; give `--type` to
+  send all.
+- Before it reads new rows, it waits for the transactions that are writing to the table, to its
+  partitions or children, or to the tables behind a view. It logs their process ids after about 10
+  s.
+- It remembers up to 1,000 rows with the highest value, and so finds later rows with an equal one.
+  Beyond that number, it misses such a row unless the row's primary key is the highest. Without a
+  primary key, it also misses an exact copy of a row that has the highest value.
+- If it does not follow, a lookup table keeps the rows of its one pass.
+"""
 
 from importlib.util import find_spec
 

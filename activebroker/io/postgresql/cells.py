@@ -1,4 +1,10 @@
-"""Reads CSV cells by the types of a table's columns, which take precedence over inferred types."""
+"""Reads CSV cells by the types of a table's columns, which take precedence over inferred types.
+
+When `activebroker run` copies CSV rows without `--type`, a column may have the name of the field or
+of the header. A text column keeps the spelling of a number, except a decimal comma. A cell with a
+JSON object or array is parsed for a JSON or array column. An empty cell is NULL for those columns,
+and for numbers, booleans, times, UUIDs and IP addresses.
+"""
 
 from __future__ import annotations
 

@@ -49,8 +49,11 @@ _COLUMNS = """SELECT attname, format_type(atttypid, atttypmod),
 
 
 class Options(msgspec.Struct):
-    table: str
+    table: str  # `name` or `schema.name`. Names of tables and columns are case-sensitive.
+    # By default the search path applies. If it is given, `table` may contain dots.
     schema: str | None = None
+    # Seconds that a statement may take, or the server may be silent, before the connector
+    # reconnects.
     timeout: Annotated[float, msgspec.Meta(ge=0.1, le=86_400)] = 60.0
 
     def qualified(self, other: str | None = None) -> str:

@@ -2,6 +2,33 @@
 
 Several writers keep only each key's order, and do not see each other's open transactions. So they
 give the result of one writer only if a row's fate depends on no row with another key.
+
+The sink stays serial if:
+- a foreign key leads back to the table;
+- the table has an exclusion constraint, or a unique index that lacks a column of the key;
+- the key ignores case, as `citext` does;
+- a column of the key is not a number, string, enum, boolean, UUID, date or timestamp, unless
+  `check_spelling` is false;
+- a column outside the key is a serial number;
+- the table has a trigger or a rule, or a check, default or policy calls a function of yours that is
+  not immutable;
+- the table is a view or a foreign table.
+
+`apply` and `add_sink` read the table's definition from your program. If they cannot, each new
+writer reads it, and fails before it writes. Writers that already run keep running, and warn when
+they next connect. Writers that add a column at the same time can deadlock, and then retry.
+
+The first keys decide the spelling of each column, which the writers share in the marks table. These
+spellings differ:
+- for numbers, `7`, `"7"`, `"007"` and `"7.0"`;
+- for strings, `7` and `"7"`, and in `char(n)` also `"a"` and `"a "`;
+- for `uuid` and `boolean`, upper and lower case, with and without hyphens, and `true`, `"t"` and
+  `"yes"`;
+- for dates and timestamps, epoch numbers in different units, strings in different formats, and
+  offsets that belong to no single time zone.
+
+If keys differ in their spelling but no key has two, give `check_spelling=false`. On Spark, one task
+gets all spellings of a number in JSON, and a UUID in either case, so those are written.
 """
 
 from __future__ import annotations

@@ -1,4 +1,22 @@
-"""The Arrow types of a table's columns, for exports."""
+"""The Arrow types of a table's columns, for exports.
+
+For Parquet, Delta and Avro, `activebroker run` searches the first million rows for the following
+cases. A later value that does not fit is a bad record.
+- `numeric` without a precision, and `money`, become a decimal of 38 digits, with 18 after the point
+  unless the values need another scale.
+- A column becomes strings if it has NaN in a `numeric`, over 38 digits, a year outside 1 to 9999,
+  or an interval with months. So do `uuid` and any other type that Arrow lacks.
+- JSON, a composite, `hstore`, and arrays that differ in their number of dimensions become JSON.
+
+A filter sees the fields that it reads as in JSON: times are strings, and decimals of up to 15
+digits are numbers. If the filter may change events, those fields are also exported so. The types
+are inferred from values instead if the filter reads rows as dicts, or the keys of a JSON column as
+attributes.
+
+From one table to another, `run` sets `base64` itself. With `create`, columns get the source's
+built-in types, unless a filter may change events. Likewise, a 32-bit float of Parquet or Avro
+becomes `real`.
+"""
 
 from __future__ import annotations
 

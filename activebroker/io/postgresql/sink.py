@@ -43,17 +43,28 @@ _EVICT = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 
 
 class Options(database.Options):
+    # The columns to upsert and delete by, as in `card,start`. They need a unique index.
     key: str | list[str] = []
-    create: bool = False
-    omit: str | list[str] = []
+    create: bool = False  # Create the table, and add columns for new fields.
+    omit: str | list[str] = []  # The fields to leave out.
+    # The table in which the sink records its progress, in the schema given for `table`.
     marks_table: str = "activebroker_marks"
+    # The number of consecutive dead letters beyond which the sink fails.
     max_refused: Annotated[int, msgspec.Meta(ge=0)] = 100
-    base64: str | list[str] = []
+    base64: str | list[str] = []  # The fields whose strings are Base64, for `bytea` columns.
+    # Warn once for each column that rounds or truncates a value. False makes that value a dead
+    # letter.
     round: bool = True
+    # Take integers as seconds for `interval`, and strings as JSON strings for a JSON column, with a
+    # warning. False fails the sink instead; `run` sets it when it copies a local Delta folder.
     guess: bool = True
-    types: dict[str, str] = {}
+    types: dict[str, str] = {}  # The SQL types of new columns, as in `{"price": "numeric(9,2)"}`.
+    # How long a row waits for the parent of its foreign key.
     parent_seconds: Annotated[float, msgspec.Meta(ge=0, le=3600)] = 5.0
+    # Rows with different keys never affect each other, so several writers are allowed whatever the
+    # table's definition.
     independent_rows: bool = False
+    # Several writers refuse a key that is spelt unlike the earlier ones.
     check_spelling: bool = True
 
 

@@ -59,9 +59,12 @@ _KIND = """SELECT relkind = 'v' OR relrowsecurity,
 
 
 class Options(database.Options):
+    # The column to poll: a serial number, or the time of the last change.
     increasing: str | None = None
-    follow: bool | None = None  # by default, whether there is such a column
-    poll_seconds: Annotated[float, msgspec.Meta(gt=0)] = 1.0
+    # By default true with `increasing`. False ends after one pass. True without `increasing` polls
+    # a serial primary key.
+    follow: bool | None = None
+    poll_seconds: Annotated[float, msgspec.Meta(gt=0)] = 1.0  # The time between polls.
 
 
 class Cursor(msgspec.Struct):

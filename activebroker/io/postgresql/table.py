@@ -1,4 +1,22 @@
-"""The table of a sink: its columns, and the statements that write rows to it."""
+"""The table of a sink: its columns, and the statements that write rows to it.
+
+- Without `key`, the sink appends by `COPY`, or by `INSERT` to a view or under row-level security.
+- With `key`, the changes of one key in a batch are combined, so triggers and constraints see only
+  their result. A null key is a dead letter, as is a tombstone without `key`. A tombstone whose row
+  a policy hides from `SELECT` deletes nothing, and is not reported.
+- The sink retries with back-off after a lost connection, a timeout or a deadlock, and on a full
+  disk or a read-only server. A sink that resumes at another broker fences the earlier writer.
+- A row is a dead letter if a value does not fit, if text or `jsonb` has NUL, or if a constraint, a
+  row security policy or a trigger's `RAISE` or `ASSERT` refuses it. The sink finds such rows by
+  binary search, so a trigger may run several times for a row, and serial columns get gaps. Deferred
+  constraints are checked after each statement.
+- A field without a column, or whose name has NUL or over 63 bytes, makes a dict a dead letter. In a
+  declared type, such a field fails the sink.
+- A row that breaks a foreign key is retried for `parent_seconds`, since another sink may be about
+  to commit its parent. Later rows wait behind it, so the parent cannot come from a later batch of
+  the same sink. After a wait in vain, the time since an event's publication counts as waiting, for
+  ten times `parent_seconds`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,32 @@
-"""The fields of events as the types and the input text of columns."""
+r"""The fields of events as the types and the input text of columns.
+
+A new column is nullable, unless it is part of the key. The sink adds no columns beyond 1,000. The
+column's type is:
+- `bigint`, `double precision`, `numeric`, `boolean` or `bytea` for `int`, `float`, `Decimal`,
+  `bool` or `bytes`;
+- `text` for a `str` or an enum's value, `uuid` for a `UUID`, and `inet` for an IP address;
+- `timestamp` or `timestamptz` for a `datetime` without or with a zone, and `date`, `time` or
+  `interval` for a `date`, `time` or `timedelta`;
+- `jsonb` for a container, an object, `ab.Json` or a union, but `numeric` for a union of `int` and
+  `float`;
+- without a declared type, that of the first value other than None, and `numeric` for any number.
+
+An existing column may have any type that accepts the value's text, such as an enum or a domain. It
+gets its default if the event lacks the field, or has None for a `NOT NULL` column. Fields of
+generated columns are left out.
+- `numeric(p,s)`, `money`, floats, times, `interval day` and `name` round or truncate as in
+  `INSERT`; see the option `round`. Parquet's nanoseconds are a dead letter, except on `ab.Json`.
+- Timestamps also take an epoch number. A `datetime` or ISO string without a zone is in UTC, for the
+  source too. Other strings, such as `03/04/25`, follow the server's `DateStyle` and `TimeZone`.
+- A time of day other than midnight is a dead letter for `date`, as is an offset from UTC for
+  `time`.
+- `bytea` takes bytes, or `\x` and hexadecimal digits. Another string is a dead letter unless
+  `base64` names its field, or the event's source runs in the sink's process and has read a field of
+  that name as bytes (PostgreSQL, Parquet, Avro, or Debezium with schemas).
+- An array takes a list; `hstore` and a composite take a dict.
+- `jsonb` stores a string as a JSON string, and None as SQL's NULL. NaN is null, and counts as
+  rounding; an infinity is a dead letter.
+"""
 
 from __future__ import annotations
 

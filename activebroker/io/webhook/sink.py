@@ -45,15 +45,25 @@ _Status = Annotated[int, Meta(ge=200, le=499)]
 
 
 class Options(TlsOptions, kw_only=True, frozen=True):
-    method: Literal["POST", "PUT", "PATCH"] = "POST"
+    method: Literal["POST", "PUT", "PATCH"] = "POST"  # The HTTP method.
+    # The request's headers. `user:password@` in the URL adds Basic authentication.
     headers: dict[str, str] = {}
+    # A template: a dict, a list or a string. By default the body is the event as JSON.
     body: str | dict[str, Any] | list[Any] | None = None
+    # The most events in a request, up to 10,000. By default each event is sent by itself.
     batch: Annotated[int, Meta(ge=1, le=10_000)] | None = None
+    # The most requests a second, including retries. By default there is no limit.
     rate: Annotated[float, Meta(gt=0)] | None = None
+    # Seconds to connect, and again for the request and its answer.
     timeout: Annotated[float, Meta(gt=0, le=3600)] = 10.0
+    # Retries after a 500, before the event counts as refused. By default there is no limit.
     retries: Annotated[int, Meta(ge=0)] | None = None
+    # The number of refused events in a row that fails the sink. 0 is no limit.
     max_refused: Annotated[int, Meta(ge=0, le=10_000)] = 20
+    # An `http://` URL, or `""` for none. By default `http_proxy`, `https_proxy` and `no_proxy`
+    # decide, and loopback has no proxy.
     proxy: str | None = None
+    # Statuses that also mean success, such as 302 for Google Apps Script.
     accept: _Status | tuple[_Status, ...] = ()
 
 

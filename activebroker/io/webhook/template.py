@@ -1,4 +1,21 @@
-"""The template of a webhook's requests. Each `{field}` is escaped for the place where it stands."""
+r"""The template of a webhook's requests. Each `{field}` is escaped for the place where it stands.
+
+The host and port cannot have fields. Formats such as `{price:.2f}` are refused: use a `map`. A
+field is written:
+- in the path, percent-encoded. None, an empty string, `.` and `..` are dead letters.
+- in the query or a form body, percent-encoded, and None as nothing.
+- in a header, as UTF-8. A line break, NUL or another control character is a dead letter.
+- in a dict or list, escaped. A string that is only `"{count}"` keeps the field's type.
+- in a string of JSON, escaped inside quotes, and as a JSON value outside them.
+- in an XML or HTML body with entities, and in any other body as it is.
+
+A string that begins with `{"` or `[` is JSON, and any other is `text/plain`, unless you set
+`Content-Type`. A URL or header over 8,000 bytes is a dead letter. So is a dict without the field;
+for a class without it, `add_sink` raises.
+
+`${price}` is an environment variable, so write `${ price }` for a dollar sign before a field. A
+variable's value is inserted without escaping. In a string of JSON, `\u007b` is a literal brace.
+"""
 
 from __future__ import annotations
 
