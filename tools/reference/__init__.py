@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from tools.reference import api, combinations, commands, errors
+from tools.reference import api, combinations, commands, connectors, errors
 from tools.reference.docstrings import DOCS
 
 MARK = "<!-- Generated from here on, by `uv run python -m tools.reference`. Edit the source. -->"
@@ -29,6 +29,7 @@ PAGES: dict[str, Callable[[], str]] = {
     **{page: partial(api.render, modules) for page, modules in MODULES.items()},
     "combinations": combinations.render,
     "commands": commands.render,
+    "connectors": connectors.render,
     "errors": errors.render,
 }
 

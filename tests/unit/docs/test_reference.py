@@ -13,7 +13,7 @@ from importlib.metadata import entry_points
 import pytest
 
 from activebroker import errors
-from tools.reference import MODULES
+from tools.reference import MODULES, connectors
 from tools.reference.api import render
 from tools.reference.commands import commands
 from tools.reference.docstrings import DOCS, markdown
@@ -56,6 +56,21 @@ def test_every_error_and_cause_is_there():
     classes = inspect.getmembers(errors, inspect.isclass)
     wanted = {name for name, cls in classes if issubclass(cls, Exception)} | set(errors.Cause)
     assert not wanted - listed, REMEDY
+
+
+def test_every_option_of_a_connector_is_there_with_its_meaning():
+    sections = dict(re.findall(r"^(##+ .*)\n((?:(?!#).*\n)*)", page("connectors"), re.MULTILINE))
+    listed = set()
+    for heading, parts in connectors.SECTIONS.items():
+        classes = list(filter(None, map(connectors.option_class, parts)))
+        listed |= {(cls.__module__, cls.__name__) for cls in classes}
+        meanings = dict(pair for cls in classes for pair in connectors.meanings(cls).items())
+        assert not [name for name, meaning in meanings.items() if not meaning], "add a comment"
+        assert set(re.findall(r"^\| `(\w+)`", sections[heading], re.M)) == set(meanings), REMEDY
+    for path in (DOCS.parent / "activebroker" / "io").rglob("*.py"):
+        module = ".".join(path.relative_to(DOCS.parent).with_suffix("").parts)
+        for name in re.findall(r"^class (\w*Options)\(", path.read_text(), re.MULTILINE):
+            assert (module, name) in listed, "add it to tools/reference/connectors.py"
 
 
 @pytest.mark.parametrize(
