@@ -12,7 +12,6 @@ from brokers_for_tests import until
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions
 from kafka_for_tests import WAIT
-from snippets_for_tests import run_snippet
 
 import activebroker as ab
 from activebroker.core.errors import ConnectorFailed
@@ -23,20 +22,6 @@ kafka = fixtures.kafka
 
 def orders(*cents):
     return [json.dumps({"customer": f"c{each % 7}", "cents": each}).encode() for each in cents]
-
-
-def test_the_manuals_example(kafka, tmp_path, monkeypatch):
-    page = (Path(__file__).parents[2] / "docs" / "guide" / "kafka.md").read_text()
-    program = re.search(r"# Kafka\n\n```py\n(.*?)```", page, re.DOTALL)[1]
-    program = program.replace("127.0.0.1:9092/orders", f"{kafka.plain}/{kafka.input}?follow=false")
-    program = program.replace("127.0.0.1:9092/large", f"{kafka.plain}/{kafka.output}")
-    monkeypatch.chdir(tmp_path)
-    kafka.put(orders(1, 60_000, 2))
-    run_snippet(program, tmp_path, ab=ab)
-    until(kafka.written, "the transaction's marker is written")
-    [message] = kafka.messages(kafka.output)
-    assert (message.key(), message.value()) == (b"c3", *orders(60_000))
-    until(lambda: kafka.lag("large-orders", kafka.input) == 0, "the group has the offsets")
 
 
 def test_partitions_are_suppliers_and_dropped_records_leave_no_lag(kafka, fabric):

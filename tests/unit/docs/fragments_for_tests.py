@@ -119,14 +119,6 @@ RUN = {
         @
         assert len(results(last)) == N // 2
     """,
-    'add_sink("errors/"': """
-        write("logs/a.jsonl", jsonl(lambda n: {"level": "error" if n % 2 else "info"}))
-        @
-        while last.status()["read"] < N:
-            time.sleep(0.05)
-        fabric.close()
-        assert pq.read_table("errors").num_rows == N // 2
-    """,
     'quotes.subscribe(where="price': """
         quotes = fed(root := typed("quotes", price=0), root, lambda n: {"price": n})
         @
@@ -245,10 +237,19 @@ RUN = {
         @
         assert len(results(orders.derive(slow).derive(fast))) == N // 2
     """,
-    'add_sink("large.parquet")': """
-        write("orders.jsonl", jsonl(order))
+    "new-orders.jsonl": """
+        write("new-orders.jsonl", jsonl(order))
         @
-        assert pq.read_table("large.parquet")["id"].to_pylist() == list(range(1, N, 2))
+        assert sum(f.read_text().count("\\n") for f in Path("large").glob("*.jsonl")) == N // 2
+    """,
+    "except ab.errors.ConnectorFailed:\n    print(source": """
+        import gzip
+        Path("cut.jsonl.gz").write_bytes(gzip.compress(jsonl(order).encode())[:-20])
+        (orders,) = untyped("orders")
+        orders.add_sink("copy.jsonl")
+        source = orders.add_source("cut.jsonl.gz")
+        @
+        assert "cut.jsonl.gz" in printed[0][0]
     """,
     "class FirstSeen": f"""
         {ORDERS}
@@ -391,23 +392,20 @@ ON_SPARK = {
 
 # These name servers or the machine's own files. They are recorded as a pipeline's steps, which
 # checks each URL and option and opens nothing; tests/connectors has the servers.
-CHANNELS = "orders clicks report customers totals alerts logins lines devices lockers"
+CHANNELS = "orders clicks report customers totals alerts logins devices lockers hits readings"
 DECLARATIONS = f"""
 {", ".join(CHANNELS.split())} = untyped("{CHANNELS}")
+(records,) = untyped("records")
 weather, frame = typed("weather", region="", kind="", wind=0), pa.table(dict(faa=["JFK"]))
 write("blocked.csv", "card\\n1")
 @
 """
-DECLARED = (
-    *("weather.add_source", "delta://lake/orders", "shop.desc", "oauth_cb"),
-    *("shop.public.customers", "shop.public.lockers"),
-    *("s3://lake/logs/", "s3://lake/exports", "report.csv.gz", "totals.add_sink(url"),
-    *("/var/log/auth.log", "SLACK_URL", "blocked.csv", "HUB_TOKEN"),
-)
+DECLARED = ("s3://lake/logs/", "blocked.csv", "HUB_TOKEN")  # and the rest of docs/connect/
 # These need a cluster, packages from an index, or a server that answers.
 ONLY_COMPILED = (
     "print(fabric.apply(shop, at=",
     'source.move(["atlanta", "dallas", "erie"])',
-    *("RayFabric(", "replace(pool", "aio.connect(", "large-orders", 'backfill="spark"'),
+    *("RayFabric(", "replace(pool", "aio.connect(", 'backfill="spark"'),
     "register(spark",
+    'table="customers", key="card"',
 )

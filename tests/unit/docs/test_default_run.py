@@ -19,6 +19,7 @@ def collected(*options):
 def test_each_page_about_a_feature_has_tests():
     listed = {DOCS / f"{page}.md" for page, entries in BY_PAGE.items() if entries}
     assert not {*DOCS.glob("guide/*.md"), *DOCS.glob("operate/*.md")} - listed
+    assert not set(DOCS.glob("connect/*.md")) - listed
     assert not [page for page in listed if not page.exists()]
 
 

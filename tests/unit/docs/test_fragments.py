@@ -17,6 +17,16 @@ FRAGMENTS = [
     if not page.stem.startswith("api")
     for fragment in re.findall(r"^```py\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
 ]
+CONNECT = "".join(page.read_text() for page in DOCS.glob("connect/*.md"))
+DECLARED = [
+    *cases.DECLARED,
+    *(
+        fragment
+        for fragment in FRAGMENTS
+        if fragment in CONNECT
+        and not any(text in fragment for text in (*cases.RUN, *cases.ONLY_COMPILED))
+    ),
+]
 FEW, MANY = 1200, 50_000
 
 
@@ -40,7 +50,7 @@ def fabric(tmp_path, monkeypatch):
 
 
 def test_every_fragment_has_a_case():
-    texts = *cases.RUN, *cases.ON_SPARK, *cases.DECLARED
+    texts = *cases.RUN, *cases.ON_SPARK, *DECLARED
     for fragment in (each for each in FRAGMENTS if not any(text in each for text in texts)):
         assert any(text in fragment for text in cases.ONLY_COMPILED), fragment
         compile(fragment, "fragment", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
@@ -69,7 +79,7 @@ def test_a_fragment_gives_its_results_on_spark(text, fabric, tmp_path):
 
 
 @pytest.mark.slow(ci=True)
-@pytest.mark.parametrize("text", cases.DECLARED)
+@pytest.mark.parametrize("text", DECLARED, ids=lambda text: text[:60])
 def test_the_connectors_of_a_fragment_take_its_options(text, fabric, tmp_path):
     def declare(recorder):
         recorder.table = ab.load_table  # a pipeline follows no file
