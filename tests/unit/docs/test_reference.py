@@ -15,7 +15,7 @@ import pytest
 
 from activebroker import errors
 from activebroker.observe import findings
-from tools.reference import MARK, MODULES, PAGES
+from tools.reference import MARK, MODULES, PAGES, connectors
 from tools.reference.api import render
 from tools.reference.commands import commands
 from tools.reference.docstrings import DOCS, markdown
@@ -79,6 +79,21 @@ def test_every_cause_of_a_gap_is_explained():
 def test_every_kind_of_finding_is_explained():
     kinds = re.findall(r'Finding\(\s*"(\w+)"', inspect.getsource(findings))
     assert kinds and not [each for each in kinds if f"`{each}`" not in page("metrics")]
+
+
+def test_every_option_of_a_connector_is_there_with_its_meaning():
+    sections = dict(re.findall(r"^(##+ .*)\n((?:(?!#).*\n)*)", page("connectors"), re.MULTILINE))
+    listed = set()
+    for heading, parts in connectors.SECTIONS.items():
+        classes = list(filter(None, map(connectors.option_class, parts)))
+        listed |= {(cls.__module__, cls.__name__) for cls in classes}
+        meanings = dict(pair for cls in classes for pair in connectors.meanings(cls).items())
+        assert not [name for name, meaning in meanings.items() if not meaning], "add a comment"
+        assert set(re.findall(r"^\| `(\w+)`", sections[heading], re.M)) == set(meanings), REMEDY
+    for path in (DOCS.parent / "activebroker" / "io").rglob("*.py"):
+        module = ".".join(path.relative_to(DOCS.parent).with_suffix("").parts)
+        for name in re.findall(r"^class (\w*Options)\(", path.read_text(), re.MULTILINE):
+            assert (module, name) in listed, "add it to tools/reference/connectors.py"
 
 
 @pytest.mark.parametrize(
