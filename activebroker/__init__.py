@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from activebroker.fabric.dead_letters import DeadLetter
     from activebroker.fabric.http_port import Http
     from activebroker.fabric.loaded_table import load_table
+    from activebroker.fabric.pipelines.automatic import Auto
     from activebroker.fabric.table_handle import TableHandle
     from activebroker.filters import FIFOFilter, KeyedFilter
     from activebroker.filters.call_options import Async
@@ -60,6 +61,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ActiveBrokerError",
     "Async",
+    "Auto",
     "Balance",
     "Batch",
     "Channel",
@@ -121,6 +123,7 @@ _MODULES = {
     "activebroker.fabric.dead_letters": "DeadLetter",
     "activebroker.fabric.http_port": "Http",
     "activebroker.fabric.loaded_table": "load_table",
+    "activebroker.fabric.pipelines.automatic": "Auto",
     "activebroker.fabric.table_handle": "TableHandle",
     "activebroker.filters": "FIFOFilter KeyedFilter",
     "activebroker.filters.event_time.settings": "Watermark",

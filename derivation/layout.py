@@ -38,6 +38,7 @@ class Step:
     parent: str | None = None
     places: tuple[str, ...] | None = None  # to which it may move; None for all brokers
     loads: Mapping[str, float] = field(default_factory=dict)  # where it is known to differ
+    upkeep: float = 0.0  # bytes a second that its checkpoints send from a broker to the `home` zone
 
     def load_at(self, place: str) -> int:
         return round((self.load if place == self.at else self.loads.get(place, self.load)) * UNIT)
@@ -64,6 +65,7 @@ class Survey:
     places: tuple[Place, ...]
     steps: tuple[Step, ...]
     streams: tuple[Stream, ...] = ()
+    home: str = ""  # the zone of the directory
 
 
 class Layout:
@@ -75,7 +77,7 @@ class Layout:
             raise ValueError("a broker is named twice")
         self.steps = {each.channel: each for each in parents_first(survey.steps)}
         self.at = {name: each.at for name, each in self.steps.items()}
-        self.loads = dict.fromkeys(self.places, 0)
+        self.loads, self._home = dict.fromkeys(self.places, 0), survey.home
         self._moved: tuple[str, ...] = ()  # in order
         self._children: dict[str, list[str]] = {name: [] for name in self.steps}
         for name, step in self.steps.items():
@@ -145,7 +147,8 @@ class Layout:
     def cost(self, around: Iterable[str] | None = None, shares: bool = True) -> float:
         """The bytes a second on slow links: all, or those that depend on some steps' places.
         Unless it `shares`, each stream counts as if it had a link of its own."""
-        near = self._outputs if around is None else (e for s in around for e in self._sources[s])
+        ends = None if around is None else [e for s in around for e in self._sources[s]]
+        near = [*self.steps, *self._outputs] if ends is None else ends
         return sum(self._cost_of(each, shares) for each in dict.fromkeys(near))
 
     def added(self, group: list[str], to: str, shares: bool = True) -> float:
@@ -168,7 +171,9 @@ class Layout:
                 for link in [None] * here.is_device + [there.zone] * (there.zone != here.zone):
                     links[link] = links.get(link, 0.0) + stream.rate
         most = max((max(e.most, e.rate) for e in streams), default=0.0) if shares else inf
-        return sum(min(most, rate) for rate in links.values())
+        is_away = isinstance(source, str) and not here.is_device and here.zone != self._home
+        upkeep = self.steps[str(source)].upkeep if is_away else 0.0
+        return upkeep + sum(min(most, rate) for rate in links.values())
 
     def _place_of(self, end: End) -> Place:
         return end if isinstance(end, Place) else self.places[self.at[end]]

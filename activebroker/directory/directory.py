@@ -47,10 +47,12 @@ from activebroker.directory.logs.replays import await_passed, locate_time, remin
 from activebroker.directory.members.membership import Membership
 from activebroker.directory.members.package_versions import note_versions
 from activebroker.directory.members.protocol_versions import finalize
+from activebroker.directory.pipelines import revisions
 from activebroker.directory.pipelines.applier import Applier
 from activebroker.directory.placement import loans
 from activebroker.directory.placement.at_readers import ReaderPlacement
 from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.directory.placement.automatic import AutomaticPlacement
 from activebroker.directory.placement.evacuation import Evacuation
 from activebroker.directory.placement.followers import Followers
 from activebroker.directory.placement.leases import Leases
@@ -123,6 +125,7 @@ from activebroker.protocol.messages import (
     ToDirectory,
 )
 from activebroker.protocol.migrations import MigrateAhead
+from activebroker.protocol.placement import ReadPlacement
 from activebroker.protocol.pools import AwaitPool, SyncPools
 from activebroker.protocol.requests import (
     ApplyPipeline,
@@ -239,6 +242,9 @@ class Directory:
         )
         self._at_readers = ReaderPlacement(context, queue, self._moves, self._sources, self._whole)
         self._followers = Followers(context, queue, self._moves, self._whole)
+        self._automatic = AutomaticPlacement(
+            context, queue, self._moves, lambda body, done, own: self._submit(body, done, "", own)
+        )
         self._evacuation = Evacuation(context, queue, self._moves, self._scheduler, self._whole)
         self._derivations = Derivations(
             context, wiring, teardown, placement, self._leases, self._sources, self._pools
@@ -270,7 +276,7 @@ class Directory:
         self._pipelines = Applier(
             *(context, wiring, queue, teardown, self._checkpoints, placement, self._moves),
             *(self._derivations, self._upgrades, self._sources, self._obstacle_of),
-            *(self._pools, self._at_readers),
+            *(self._pools, self._at_readers, self._automatic),
         )
         self._watermarks = Watermarks(context, wiring, self._sources, self._resumption)
         self._gatherer = Gatherer(context)
@@ -345,6 +351,8 @@ class Directory:
                 self._queue.run_beside(migrate_ahead(self.context, body), done)
             case ReadAligned():
                 self._queue.run_beside(read_aligned(self.context, body), done)
+            case ReadPlacement(name):
+                self._queue.run_beside(self._placements(name), done)
             case ReadRowKeys():
                 self._queue.run_beside(self._sources.row_keys(body), done)
             case ReadAdmission():
@@ -409,9 +417,15 @@ class Directory:
                 else:
                     self._membership.prove(bearer, lambda: self._submit(body, done, caller))
 
+    def _placements(self, pipeline: str) -> Change[object]:
+        latest = {each.pipeline: each for each in revisions.history(self.context, pipeline)}
+        return (yield from self._automatic.report([*latest.values()]))
+
     def _status(self, caller: str, done: Done) -> Change[None]:
         waits, keys = self._scheduler.parked, self.tables.keys.describe()
-        rows = yield from channel_rows(self.context, caller, waits, keys)
+        rows = yield from channel_rows(
+            self.context, caller, waits, keys, self._automatic.explained()
+        )
         lacks, clients = self._trees.lack_broker(), self.routing.clients()
         data = None if self.copies is None else self.copies.status()
         done = self._groups.reporting(self._connectors.reporting(done))
@@ -511,7 +525,7 @@ class Directory:
             case StartReplay():
                 return start_replay(self.context, self._wiring, body)
             case Move():
-                return self._moves.move(body)
+                return self._automatic.pinning(body)
             case Spread():
                 return spread(self.context, self._moves, body)
             case Offload():
@@ -548,6 +562,7 @@ class Directory:
         self._pools.review()
         self._at_readers.review()
         self._followers.review()
+        self._automatic.review()
         for channel in self._wiring.pushdown.bursts.ended():
             narrow, obstacle = (
                 self._wiring.pushdown.update(channel),

@@ -56,6 +56,7 @@ from activebroker.workers import policy as grants
 from derivation.balance import Balance, Policy
 
 if TYPE_CHECKING:
+    from activebroker.fabric.pipelines.automatic import Auto
     from activebroker.fabric.pipelines.changes import Changes
     from activebroker.observe import Router
     from activebroker.shipping.upgrades.next_version import Migrate
@@ -245,7 +246,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         pipeline: Callable[[Fabric], object],
         *,
         name: str | None = None,
-        at: str | Sequence[str] | ActorPlace | None = None,
+        at: Auto | str | Sequence[str] | ActorPlace | None = None,
         groups: int | None = None,
         dry_run: bool = False,
         prune: bool = False,
@@ -266,6 +267,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         default, that of the last revision. Sources, keyed steps and sinks are divided among these
         places, into `groups` shards: by default one for each broker, or for each of up to 16
         actors. The result's `serial` names the steps that are not; see docs/guide/scaling.md.
+        With `Auto()`, the fabric also moves steps towards their suppliers where that saves bytes.
 
         `migrate` has, by the name of a step that gets new code, a function as for
         `Channel.upgrade`. A step whose code stays is not migrated, so the call can be repeated. The

@@ -48,6 +48,7 @@ from activebroker.node.stage.states import StageState
 from activebroker.node.state_readers import StateReaders
 from activebroker.node.status.counters import counters
 from activebroker.node.status.totals import totals
+from activebroker.node.status.traffic import TrafficMeter
 from activebroker.pickling.imports import missing_modules
 from activebroker.protocol.ended_streams import ForgetOutput
 from activebroker.protocol.gaps import GapFound, GapRecord
@@ -96,6 +97,7 @@ from activebroker.protocol.orders import (
     SwitchOrder,
     Undeploy,
 )
+from activebroker.protocol.placement import ReportTraffic
 from activebroker.protocol.pools import Launch
 from activebroker.protocol.roles import (
     LogRole,
@@ -149,6 +151,7 @@ class Orders:
         self._lookups = LogLookups(plane)
         self._states = StateReaders(plane)
         self._keys = KeyGrants(plane)
+        self._meter = TrafficMeter(plane)
         self.deploying: dict[int, Done] = {}
         self._unconnected: dict[int, None] = {}  # stages that wait for `StartStage`
         self._changing: dict[int, Done] = {}
@@ -371,6 +374,10 @@ class Orders:
                 if (clock := self._context.wall_clock) is not None:
                     found = replace(found, clock=clock())
                 return replace(found, connectors=dict(self.connectors.activities))
+            case ReportTraffic():
+                return self._meter.report(
+                    order, self._stages.cpu_seconds + self._context.cpu_seconds
+                )
             case ReportTotals(filters):
                 own = totals(self._plane, self._outlets, filters)
                 return replace(own, connectors=dict(self.connectors.activities))

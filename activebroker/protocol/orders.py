@@ -10,6 +10,7 @@ from activebroker.matching import Interest
 from activebroker.protocol.ended_streams import ForgetInput, ForgetOutput
 from activebroker.protocol.letters import FeedLetters, PostLetters
 from activebroker.protocol.migrations import MigrateStage
+from activebroker.protocol.placement import ReportTraffic
 from activebroker.protocol.pools import Launch
 from activebroker.protocol.sources import ReportConnector, SourceOrder
 from activebroker.protocol.specs import FlowSpec, Horizon, LogInfo, Offset, Offsets, Request, Since
@@ -506,6 +507,7 @@ Order = (
     | ReportConnector
     | ReportNode
     | ReportTotals
+    | ReportTraffic
     | ReportLog
     | LocateInLog
     | LogNotice

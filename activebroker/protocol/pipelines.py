@@ -53,6 +53,9 @@ class Step(msgspec.Struct, frozen=True):
     readers: Readers | None = None  # of a source
     pool: PoolSpec | None = None  # in which it runs, at `POOL`
     serial: str = ""  # why all its events pass one place, although it was given several
+    automatic: bool = False  # the fabric chooses its place, and `at` is only its first
+    # Of a window that would have the same results with `partial=True`: whether `Auto` has set that.
+    split: Literal["", "possible", "made"] = ""
 
     @property
     def is_union(self) -> bool:
@@ -76,6 +79,8 @@ class Revision(msgspec.Struct, frozen=True):
     format: int = FORMAT
     table_steps: tuple[Step, ...] = ()  # each of the `tables`, followed by its source if it has one
     place: Readers | None = None  # for all steps without one; its `count` is that of shards
+    # With `Auto`: whether `place` stands for all central brokers, or is the user's choice.
+    auto: Literal["", "all", "among"] = ""
 
     @property
     def has_worked(self) -> bool:

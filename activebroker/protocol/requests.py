@@ -25,6 +25,7 @@ from activebroker.protocol.loans import BorrowFilter, Ids, OffloadFilters, Revie
 from activebroker.protocol.members import AccessRequest
 from activebroker.protocol.migrations import MigrateAhead
 from activebroker.protocol.pipelines import Heir, PipelineInfo, Revision
+from activebroker.protocol.placement import ReadPlacement
 from activebroker.protocol.pools import AwaitPool, PoolSpec, SyncPools
 from activebroker.protocol.sources import (
     AddSource,
@@ -288,6 +289,7 @@ class Derive(Request, frozen=True):
     # With a `partitioning`, it stands for all shards of a sink, and `name` for the whole.
     shard: Shard | None = None
     gathers: bool = False  # it is the union of a step's shards, and is fed once it has a consumer
+    automatic: bool = False  # its `partial` starts at `at` too, and `Auto` moves it from there
 
     answer = ChannelInfo
 
@@ -481,6 +483,7 @@ Question = (
     | CommitSource
     | ListPartitions
     | ReadRowKeys
+    | ReadPlacement
     | ReportSpool
     | ReviewLoans
     | TryState

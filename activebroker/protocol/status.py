@@ -329,6 +329,8 @@ class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
     serial: str = ""  # why its pipeline has not divided it
     dead_letters: int = 0  # that it keeps
     at_devices: int = 0  # small devices that run its filter; their results pass its stage
+    placed: str = ""  # why `Auto` has it where it is
+    saves: float = 0.0  # the bytes a second that this keeps off slow links
 
 
 class MoveStatus(msgspec.Struct, frozen=True):

@@ -114,6 +114,16 @@ ADDITIONS: dict[str, Added] = {
     "Status.refusals": Added(FINDINGS, ignorable=True),
     "Status.tokens": Added(FINDINGS, ignorable=True),
     #
+    # Placement
+    **dict.fromkeys(("ReportTraffic", "NodeTraffic", "Sent", "Work"), Added(PLACEMENT)),
+    **dict.fromkeys(("ReadPlacement", "PlacementReport", "StepPlace"), Added(PLACEMENT)),
+    "Revision.auto": Added(PLACEMENT),
+    "Step.automatic": Added(PLACEMENT),
+    "Step.split": Added(PLACEMENT, ignorable=True),
+    "Derive.automatic": Added(PLACEMENT),
+    "ChannelStatus.placed": Added(PLACEMENT, ignorable=True),
+    "ChannelStatus.saves": Added(PLACEMENT, ignorable=True),
+    #
     # Tokens
     "ReplaceToken": Added(TOKENS),
     "OldToken": Added(TOKENS, ignorable=True),

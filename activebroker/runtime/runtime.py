@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from activebroker.core.cores import usable_cores
 from activebroker.core.errors import ActiveBrokerError, Closed, ProtocolError, Unreachable
 from activebroker.core.names import member_of
 from activebroker.core.pandas_import import defer_pandas, warm_up
@@ -165,7 +166,7 @@ class Runtime:
             self._node.alive = transport.alive
         self._node.plane.tables.scratch = self.stages.scratch
         self._node.outlets.sets.cpu_time = time.thread_time
-        self._node.context.wall_clock = time.time
+        self._node.context.wall_clock, self._node.context.cores = time.time, usable_cores()
         self._node.forwarding.hops.gateway = contact if member.via else None
         self._departs_for = ""  # the reason, if it is asked to depart
         if directory is not None:  # until it tells the members, it is the only one known

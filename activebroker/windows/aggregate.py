@@ -47,7 +47,7 @@ from activebroker.windows.engine import Limit
 from activebroker.windows.evaluation import FINAL, UPDATE, Aggregation, BoundAggregate, are_updates
 from activebroker.windows.fields import Field
 from activebroker.windows.first_open import FirstOpenWindow
-from activebroker.windows.functions import Collect, Count, Fold, Function, Max, Min, Top
+from activebroker.windows.functions import Collect, Count, Fold, Function, Max, Mean, Min, Sum, Top
 from activebroker.windows.layouts import Part
 from activebroker.windows.output import result_class
 from activebroker.windows.partial import HASH, PaneMerger, Panes, has_plain_keys, partial_columns
@@ -150,6 +150,14 @@ class Aggregate(Operator):
 
     def halves(self, events: EventType) -> tuple[Operator, Operator] | None:
         return (PartialAggregate(self), FinalAggregate(self, events)) if self.partial else None
+
+    @property
+    def __allows_partial__(self) -> bool:
+        """Whether `partial=True` would change no result, beyond the rounding of floats."""
+        watermark, plain = self.watermark, (Count, Sum, Min, Max, Mean)
+        has_clock = watermark.idle_timeout is not None or self.__emit_every__ is not None
+        is_plain = type(self) is Aggregate and type(self.window) in (Tumbling, Hopping)
+        return is_plain and not has_clock and {*map(type, self.aggregates.values())} <= {*plain}
 
     def __silence__(self, inputs: Inputs) -> str:
         return silence_of(self.window, self.__emit_every__ is not None, inputs)

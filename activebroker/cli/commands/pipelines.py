@@ -62,9 +62,9 @@ def apply(
     at: Annotated[
         str | None,
         typer.Option(
-            metavar="BROKER,...",
-            help="Divide the steps without a place among these brokers; by default, among the "
-            "places of the last revision.",
+            metavar="auto|BROKER,...",
+            help="Let the fabric place the steps without a place, or divide them among these "
+            "brokers; by default, as in the last revision. A broker named auto takes precedence.",
         ),
     ] = None,
     groups: Annotated[
@@ -111,7 +111,7 @@ def apply(
             changes = fabric.apply(
                 reporting_errors(function, target),
                 name=name,
-                at=None if at is None else [each.strip() for each in at.split(",")],
+                at=None if at is None else _places(fabric, at),
                 groups=groups,
                 dry_run=dry_run,
                 prune=prune,
@@ -125,6 +125,14 @@ def apply(
     _report(changes, dry_run, as_json)
     if summarise(gaps) or (changes.shadow is not None and changes.shadow.fails):
         raise typer.Exit(1)
+
+
+def _places(fabric: Fabric, at: str) -> Auto | list[str]:
+    from activebroker.fabric.pipelines.automatic import Auto
+
+    names = [each.strip() for each in at.split(",")]
+    is_auto = names == ["auto"] and all(e["name"] != "auto" for e in fabric.status()["members"])
+    return Auto() if is_auto else names
 
 
 def _migrations(options: list[str]) -> dict[str, Any]:

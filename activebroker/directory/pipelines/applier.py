@@ -46,6 +46,7 @@ from activebroker.directory.pipelines.places import (
 from activebroker.directory.pipelines.removal import Removal
 from activebroker.directory.placement.at_readers import ReaderPlacement
 from activebroker.directory.placement.at_supplier import SupplierPlacement
+from activebroker.directory.placement.automatic import AutomaticPlacement
 from activebroker.directory.placement.moves import MoveCoordinator
 from activebroker.directory.placement.pools import Pools
 from activebroker.directory.placement.rescaling import among
@@ -111,6 +112,7 @@ class Applier:
     obstacle_of: Callable[[ChangeRequest], str | None]
     pools: Pools
     at_readers: ReaderPlacement
+    automatic: AutomaticPlacement
 
     def names(self, body: ReadPipeline | ApplyPipeline) -> list[str]:
         """The names that a request uses or may create."""
@@ -215,6 +217,8 @@ class Applier:
                     yield from reconfigure(context, self.wiring, self.placement, own, self.upgrades)
                     context.recorder.declare(own.channel)
             else:
+                paused = self._in_cutover(body, new, removed)
+                yield from self.automatic.gather(new, paused, body.patience)
                 yield from self._pause(body, new, places, removed, cutover, prepared)
         except ActiveBrokerError as error:
             yield from cutover.give_up()
@@ -254,11 +258,13 @@ class Applier:
     def restore(self) -> None:
         """Complete the revisions that a crash has interrupted, once the fabric has resumed."""
         try:
-            interrupted = [e for e in revisions.latest(self.context).values() if not e.finished]
+            latest = revisions.latest(self.context).values()
         except ActiveBrokerError as error:
             log.error("%s", error)
             return
-        for revision in interrupted:
+        for revision in (each for each in latest if each.finished):
+            self.automatic.take(revision, is_new=False)
+        for revision in (each for each in latest if not each.finished):
             away, names = partial(self._away, revision), list(_names(revision))
             done = self.sources.after_demand(names, lambda *_: None)
             self.queue.submit(self._complete(revision), done, away, math.inf, about=names)
@@ -553,6 +559,7 @@ class Applier:
             except ActiveBrokerError as error:
                 new = replace(new, error=str(error))
         revisions.store(self.context, new)
+        self.automatic.take(new)
         if new.error:
             log.warning("pipeline %r is incomplete: %s", new.pipeline, new.error)
             text = f"Revision {new.number} is in force, but incomplete: {new.error}"
@@ -619,6 +626,7 @@ def _derivation(revision: Revision, places: Places, step: Step, at: str) -> Deri
         partial=step.partial,
         shard=step.shard,
         gathers=step.gathers,
+        automatic=step.automatic,
     )
 
 

@@ -130,6 +130,7 @@ def _describe(context: DirectoryContext, channel: Derived) -> Running:
         shard=channel.shard,
         gathers=channel.definition.gathers,
         pool=pool.spec if pool else None,
+        automatic=all(each.placement.is_automatic for each in channel.steps),
     )
     ledger, children = ledger_of(context, channel), context.graph.children(channel)
     return Running(

@@ -19,6 +19,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.devices import device_filters
+from activebroker.directory.placement.eligibility import why_unsafe
 from activebroker.directory.placement.moves import MoveCoordinator
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
 from activebroker.directory.recovery.teardown import Teardown
@@ -26,6 +27,7 @@ from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.request_queue import RequestQueue
 from activebroker.directory.requests.steps import Change, Together, in_groups
 from activebroker.directory.topology.channels import Channel, Derived
+from activebroker.directory.topology.names import central_brokers
 from activebroker.directory.topology.parts import CONSUMER, SUPPLIER
 from activebroker.directory.topology.recovery_records import NoCheckpoint
 from activebroker.directory.topology.spools import (
@@ -84,6 +86,9 @@ class SupplierPlacement:
     def _deploy(self, child: Derived) -> Change[None]:
         placed = {stage.node for stage in child.stages.values()}
         nodes = [node for node in self._graph.unserved(child) if node not in placed]
+        is_automatic = child.placement.is_automatic and is_at_suppliers(child)
+        if nodes and is_automatic and (why := why_unsafe(self._context, child)):
+            raise PayloadRefused(f"It runs centrally: {why}.", cause=Cause.CANNOT_LOAD)
         try:
             device_filters.check_fit(self._context, child, child.envelope, nodes)
         except InvalidFilter as error:
@@ -123,7 +128,9 @@ class SupplierPlacement:
         try:
             yield from self._deploy(child)
         except PayloadRefused as refusal:
-            yield from self._instead(child, str(refusal))
+            # The owner of a pipeline's step is only the program that has applied it.
+            central = central_brokers(self._members) if child.placement.is_automatic else ()
+            yield from self._instead(child, str(refusal), min(central, default=""))
         except Unreachable:
             # A supplier that is lost meanwhile needs no filter, and the others still do. A lost
             # filter is another matter: its recovery knows only those that are beside it already.

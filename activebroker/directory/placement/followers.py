@@ -13,9 +13,9 @@ import math
 from collections.abc import Callable
 from functools import partial
 
-from activebroker.core.errors import ActiveBrokerError, Cause
+from activebroker.core.errors import ActiveBrokerError
 from activebroker.core.timeouts import CHANGE_TIMEOUT
-from activebroker.directory.placement.moves import FOLLOWS, MoveCoordinator
+from activebroker.directory.placement.moves import FOLLOWS, PASSING, MoveCoordinator
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.request_queue import Obstacle, RequestQueue
 from activebroker.directory.requests.steps import Change
@@ -25,7 +25,6 @@ from activebroker.directory.topology.parts import SUPPLIER
 
 log = logging.getLogger(__name__)
 RETRY = 2.0  # seconds after a move that has failed for a passing cause
-_PASSING = Cause.PROCESS_LOST, Cause.NO_SUPPLIER, Cause.TIMEOUT, Cause.NO_ANSWER, Cause.UNDER_WAY
 
 
 class Followers:
@@ -68,7 +67,7 @@ class Followers:
 
     def _ended(self, step: Derived, result: object, error: ActiveBrokerError | None) -> None:
         self._due[step] = self._context.now + RETRY
-        if error is not None and error.cause not in _PASSING and _follows(step):
+        if error is not None and error.cause not in PASSING and _follows(step):
             log.warning("%r stays at %r, apart from its parent: %s", step.name, step.at, error)
             del self._due[step]
             step.placement.instead = str(error)

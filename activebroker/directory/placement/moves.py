@@ -76,6 +76,8 @@ from derivation.story import held_up_by
 
 NOT_COPIED = "its state was not copied ahead in time; try again, or with a longer timeout"
 FOLLOWS = "It follows its parent, which is moving."
+# The causes of failed moves that may not recur.
+PASSING = Cause.PROCESS_LOST, Cause.NO_SUPPLIER, Cause.TIMEOUT, Cause.NO_ANSWER, Cause.UNDER_WAY
 
 
 class MoveCoordinator:

@@ -79,7 +79,7 @@ def plan_for(
         stem = name.removesuffix(f".{body.envelope.name}")  # see `default_name`
         first = named(stem if stem != name and is_partial(stem) else f"{name}.{PARTIAL}")
         at = parent.home if replay and isinstance(parent, Log) else _beside(parent, body.at)
-        plan[:1] = _in_halves(plan[0], body.partial, first, at)
+        plan[:1] = _in_halves(plan[0], body.partial, first, body.at if body.automatic else at)
     if body.branches:
         plan[:1] = _joined(plan[0], body.branches, inputs, lambda each: named(f"{name}/{each}"))
     return plan

@@ -99,6 +99,7 @@ class Derivation(msgspec.Struct, frozen=True):
     shard: Shard | None = None
     gathers: bool = False
     is_unread: bool = False
+    is_automatic: bool = False
 
 
 class Declaration(msgspec.Struct, frozen=True):

@@ -369,6 +369,7 @@ def _declaration(channel: Channel) -> Declaration:
         generation=channel.stay.generation,
         behind=channel.stay.behind,
         relieves=channel.placement.relieves,
+        is_automatic=channel.placement.is_automatic,
         shard=channel.shard,
         gathers=channel.definition.gathers,
         is_unread=channel.definition.is_unread,

@@ -62,6 +62,8 @@ class CheckpointStore:
         if isinstance(known, Derived) and known.next and known.next.apart == body.stage:
             self._migrated(known, known.next, body)
             return
+        if known is not None and known.placement.saved is not None:
+            known.placement.saved.add(body.checkpoint, known.checkpoint)
         ended = known is None or (isinstance(known, Derived) and known.closed)
         if not ended or self._queue.move_of(makes):
             self.waiting.setdefault(makes, {})[body.stage] = body

@@ -35,6 +35,7 @@ from activebroker.directory.topology.tree_shapes import Branch
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.members import ADMIN, REVOKED, ROLES, Invited
 from activebroker.protocol.orders import ReportNode
+from activebroker.protocol.placement import UNMEASURED, StepPlace
 from activebroker.protocol.requests import ListChannels
 from activebroker.protocol.specs import REGISTRAR, UNPLACED, ChannelInfo, Member
 from activebroker.protocol.status import (
@@ -62,7 +63,11 @@ STOPPED = {  # by whether the filter keeps its place
 
 
 def channel_rows(
-    context: DirectoryContext, caller: str, waits: Mapping[str, str], keys: Mapping[str, str]
+    context: DirectoryContext,
+    caller: str,
+    waits: Mapping[str, str],
+    keys: Mapping[str, str],
+    places: Mapping[str, StepPlace],
 ) -> Change[list[ChannelStatus]]:
     """Return the status of all channels.
 
@@ -86,6 +91,9 @@ def channel_rows(
                 row = structs.replace(row, pipeline=pipelines[name], serial=serial.get(name, ""))
                 if isinstance(channel, Derived):
                     row = structs.replace(row, instead=loans.explained(channel, is_step=True))
+            if isinstance(channel, Derived) and channel.placement.is_automatic:
+                own = places.get(name) or StepPlace(name, channel.at, UNMEASURED)
+                row = structs.replace(row, placed=own.why, saves=own.saves)
             if isinstance(channel, Derived) and channel.shard is not None:
                 row = structs.replace(row, shard_of=channel.shard.whole)
             rows.append(row)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import ClassVar
 
+from activebroker.core.encoding import encoded
 from activebroker.directory.topology.parts import PlacedStage
 from activebroker.directory.topology.recovery import Recovery
 from activebroker.directory.topology.recovery_records import NoCheckpoint
@@ -12,7 +14,7 @@ from activebroker.protocol.specs import Checkpoint, Offsets, Replay
 from activebroker.protocol.tables import Stretch
 from activebroker.runners.partitioned.shard import Shard
 from activebroker.shipping.envelopes.signed_envelope import Envelope
-from derivation.protocol import State
+from derivation.protocol import InBlocks, State
 
 
 @dataclass(slots=True)
@@ -33,6 +35,24 @@ class Definition:
 
 
 @dataclass(slots=True)
+class Saved:
+    """What a step's checkpoints have sent to the directory since `Auto` last looked."""
+
+    nbytes: int = 0  # in messages
+    renewed: float = 0.0  # how many times all blocks of its state
+
+    def add(self, checkpoint: Checkpoint, before: Checkpoint | None) -> None:
+        self.nbytes += len(encoded(checkpoint))
+        old, new = ({*_blocks(each)} for each in (before, checkpoint))
+        self.renewed += len(new - old) / max(1, len(new))
+
+
+def _blocks(checkpoint: Checkpoint | None) -> Iterator[str]:
+    for state in checkpoint.state.values() if checkpoint else ():
+        yield from (*state.pieces, *state.blocks) if isinstance(state, InBlocks) else ()
+
+
+@dataclass(slots=True)
 class Placement:
     """Where a filter or relay runs."""
 
@@ -44,6 +64,7 @@ class Placement:
     returning: bool = False
     stages: dict[int, PlacedStage] = field(default_factory=dict)
     is_automatic: bool = False  # its pipeline has `Auto`, and it has no place of its own
+    saved: Saved | None = None  # if so
     is_starting: bool = False  # it is being derived, so no supplier has fed it before
     relieves: str = ""  # the supplier that has offloaded it by itself, and will take it back
     # The stage that has migrated keys ahead of a change, and the signature of that envelope.

@@ -31,6 +31,7 @@ from activebroker.fabric import connectors
 from activebroker.fabric.actor_place import with_actors
 from activebroker.fabric.backfill import Home
 from activebroker.fabric.filter_handle import move_filter
+from activebroker.fabric.pipelines import automatic
 from activebroker.fabric.pipelines.adoption import Adoption
 from activebroker.fabric.pipelines.changes import Changes, StepChange
 from activebroker.fabric.pipelines.comparison import Comparison
@@ -46,6 +47,7 @@ from activebroker.fabric.requests.migration import migrate_ahead
 from activebroker.fabric.session.membership import Membership
 from activebroker.io.url import FILE
 from activebroker.protocol.pipelines import BACK_TO, PipelineInfo, Revision, Step
+from activebroker.protocol.placement import ReadPlacement
 from activebroker.protocol.pools import AwaitPool
 from activebroker.protocol.requests import ApplyPipeline, ReadPipeline, StartReplay
 from activebroker.shipping.upgrades.next_version import Migrate
@@ -154,11 +156,15 @@ def carry_out(
     steps, tables = recorder.recording.steps, recorder.recording.tables
     key, is_alone = membership.signing_key, recorder.is_alone
     table_steps = [step for table in tables.values() for step in table._steps(key, is_alone)]
+    mode = recorder.auto_mode()
+    automatic.split_windows(steps, recorder._last, bool(mode))
     info = _match(membership, name, steps, table_steps, patience := _patience(timeout))
+    automatic.keep_splits(steps, info, bool(mode))
     before = info.last.place if info.last else None
     place = continuing(recorder.recording.place, before) or before
+    automatic.undivided(steps if mode else (), place, info)
     division = divide(steps, place, info, key)
-    steps = division.steps
+    automatic.laid_out(steps := division.steps)
     holds = any(at.holds for each in steps for at in each.step.since.values())
     if holds and (place is not None or any(each.step.shard for each in steps)):
         raise InvalidOption(
@@ -171,6 +177,7 @@ def carry_out(
         *(membership, name, steps, info, patience, prune, place),
         heirs=division.heirs,
         migrations=recorder.recording.migrations,
+        auto=mode,
     )
     changes, request = comparison.result(list(tables), table_steps)
     changes = _with_places(membership, changes, request, info)
@@ -186,6 +193,7 @@ def carry_out(
         found = try_out(fabric, recorder.recording, info, changes, request, shadow)
         return replace(changes, shadow=found)
     if dry_run:
+        changes = _with_placement(membership, changes, info)
         there = (e for e in tables if e in info.running and not info.running[e].dormant)
         return _with_rows(changes, [e for e in there if tables[e]._has_new_rows(membership)])
     if changes and not (steps or prune):
@@ -204,6 +212,14 @@ def carry_out(
                 move_filter(membership, each.step.name, each.wanted.at, patience)
     with _in_force(changes, "a table lacks its new rows"):
         return _with_rows(changes, [name for name, table in tables.items() if table._settle()])
+
+
+def _with_placement(membership: Membership, changes: Changes, info: PipelineInfo) -> Changes:
+    """The changes, with where the pipeline runs now. A fabric of the last release cannot say."""
+    with suppress(ActiveBrokerError):
+        for report in membership.request(ReadPlacement(changes.pipeline)) if info.last else ():
+            return replace(changes, placement=report)
+    return changes
 
 
 def _patience(timeout: float | None) -> float:
@@ -269,11 +285,13 @@ def rollback(
     steps = _without_stand_ins(earlier)
     for each in steps if earlier.has_worked else ():
         each.step = _appending(each.step, info)
-    place = earlier.place
+    place, mode = earlier.place, earlier.auto
     if info.last and (kept := in_present_layout(steps, info, membership.signing_key)):
         steps, place = kept, info.last.place
     check_migrations(migrate := {} if migrate is None else migrate, steps)
-    comparison = Comparison(membership, name, steps, info, patience, prune, place, None, migrate)
+    comparison = Comparison(
+        membership, name, steps, info, patience, prune, place, migrations=migrate, auto=mode
+    )
     fed = {e.parents for e in earlier.table_steps if e.kind == "table" and e.name in info.running}
     table_steps = [each for each in earlier.table_steps if each.parents in fed]
     changes, request = comparison.result(

@@ -9,6 +9,7 @@ from typing import Literal
 
 from activebroker.core.errors import shortened
 from activebroker.core.escaping import visible
+from activebroker.protocol.placement import PlacementReport
 
 Action = Literal["added", "changed", "moved", "replaced", "removed"]
 SAMPLES = 3  # of the events that differ, and of the errors
@@ -106,7 +107,9 @@ class Changes:
 
     `revision` is the pipeline's number after the call, or would be without `dry_run`. Iterating
     gives the `steps`. `shadow` is the result of a trial. `serial` has the steps that were given
-    several places and whose events all pass one, each with the reason.
+    several places and whose events all pass one, each with the reason. A dry run of a running
+    pipeline has its `placement`: the `steps`, each with `name`, `at`, `why` and the bytes a second
+    that it `saves`; and `advice` if other places would save much.
     """
 
     pipeline: str
@@ -114,6 +117,7 @@ class Changes:
     steps: tuple[StepChange, ...] = ()
     shadow: Shadow | None = None
     serial: dict[str, str] = field(default_factory=dict, hash=False)
+    placement: PlacementReport | None = field(default=None, compare=False)
 
     def __bool__(self) -> bool:
         return bool(self.steps)
@@ -130,8 +134,16 @@ class Changes:
     def __str__(self) -> str:
         head = f"Pipeline {visible(self.pipeline)}, revision {self.revision}: {self.summary}."
         serial = (visible(f"  {name} is serial: {why}.") for name, why in self.serial.items())
+        places = map(visible, placement_lines(self.placement))
         shadow = map(str, filter(None, [self.shadow]))
-        return "\n".join([head, *map(str, self.steps), *serial, *shadow])
+        return "\n".join([head, *map(str, self.steps), *serial, *places, *shadow])
+
+
+def placement_lines(report: PlacementReport | None) -> Iterator[str]:
+    """Say why the automatic steps are where they are, and what would save much."""
+    if report is not None:
+        yield from (f"  {e.name} is at {e.at}. {e.why}" for e in report.steps if e.why)
+        yield from [f"  {report.advice}"] * bool(report.advice)
 
 
 def _text(lines: Iterable[str]) -> str:

@@ -18,6 +18,7 @@ from activebroker.core.errors import (
 from activebroker.core.names import fitted, is_partial
 from activebroker.events import EventType, TypeDescription, describe, schema_of
 from activebroker.events.versions import holds_all
+from activebroker.fabric.pipelines.automatic import AutoMode
 from activebroker.fabric.pipelines.changes import Action, Changes, StepChange
 from activebroker.fabric.pipelines.predecessors import layouts_of, shard_count_of, whole_name
 from activebroker.fabric.pipelines.recording import Recorded
@@ -72,8 +73,9 @@ class Comparison:
         place: Readers | None = None,
         heirs: Mapping[str, Heir] | None = None,
         migrations: Mapping[str, Migrate] | None = None,
+        auto: AutoMode = "",
     ) -> None:
-        self._place, self._heirs = place, dict(heirs or {})
+        self._place, self._heirs, self._auto = place, dict(heirs or {}), auto
         self._migrations = migrations or {}
         self.migrated: set[str] = set()  # the steps for which one of these runs
         self._layouts = layouts_of(info.running.values())
@@ -119,12 +121,13 @@ class Comparison:
         serial: dict[str, str] = {}
         for each in (each for each in self._steps if each.serial):
             serial.setdefault(whole_name(each), each.serial)
-        if not changes and last.finished and is_recorded and last.place == self._place:
+        is_placed = (last.place, last.auto) == (self._place, self._auto)
+        if not changes and last.finished and is_recorded and is_placed:
             return Changes(last.pipeline, last.number, serial=serial), None
         found = Changes(last.pipeline, last.number + 1, tuple(changes), serial=serial)
         steps, summary = tuple(self._steps), note + found.summary
         revision = Revision(last.pipeline, found.revision, steps, tuple(tables), summary)
-        revision = replace(revision, place=self._place)
+        revision = replace(revision, place=self._place, auto=self._auto)
         return found, ApplyPipeline(
             replace(revision, token=secrets.token_hex(8), table_steps=tuple(table_steps)),
             self._membership.node,
@@ -242,7 +245,16 @@ class Comparison:
             self._note("changed", step, ", ".join(details), was, after, lost)
         before = self._before.get(step.name, old)
         # A step that an operator has moved stays there until the pipeline names another place.
-        if step.at != ANYWHERE and _places(step) not in (_places(old), _places(before)):
+        is_elsewhere = _places(step) not in (_places(old), _places(before))
+        if before.automatic and not step.automatic:
+            is_elsewhere = _places(step) != _places(old)
+        if step.automatic and not old.automatic:
+            self._note("moved", step, f"placed automatically, from {_places(old)} on")
+        if (
+            step.at != ANYWHERE
+            and is_elsewhere
+            and not (step.automatic and step.pool == before.pool)
+        ):
             self._moved.append(step.name)
             shards = "its shards move, the first " * (step.shard is not None)
             self._note("moved", step, f"{shards}from {_places(old)} to {_places(step)}")
@@ -580,5 +592,8 @@ def _describe(step: Step) -> str:
     what = step.connector.url if step.connector else step.log.path if step.log else ""
     what = what or (step.envelope.name if step.envelope else "")
     at = "" if step.at == ANYWHERE else f", at {_places(step)}"
+    if step.automatic:
+        at = f", placed automatically{at.replace(', at', ', at first at')}"
+        at += "; split so that its suppliers can aggregate" * (step.split == "made")
     at = at if step.shard is None else f", in {_shards(step)}"
     return f"{what} {'into' if step.kind == 'source' else 'below'} {', '.join(step.parents)}{at}"

@@ -6,12 +6,15 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from itertools import count
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from activebroker.core.names import LETTERS_URL, fitted
-from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.protocol.pipelines import Step
+
+if TYPE_CHECKING:
+    from activebroker.fabric.pipelines.recording import Recorded
 
 
 def name_steps(
@@ -42,12 +45,12 @@ def name_steps(
                     _below(old[found][0], before),
                 )
                 is_same_branch = not (now and then) or now & then
-                if key in (_code, _exact_code) or is_same_branch:
+                if key in (code_of, _exact_code) or is_same_branch:
                     names[own[0]] = old[found][0]
 
-    match(_code)
+    match(code_of)
     for _ in unnamed:  # each round may tell the parents for the next
-        match(lambda step: (_code(step), parents(step)))
+        match(lambda step: (code_of(step), parents(step)))
     match(_exact_code)
     match(_title)
     for _ in unnamed:
@@ -84,7 +87,7 @@ def _below(name: str, steps: Iterable[Step]) -> set[str]:
     return {each for each, is_named in found.items() if is_named}
 
 
-def _code(step: Step) -> Hashable:
+def code_of(step: Step) -> Hashable:
     envelopes = filter(None, (step.envelope, step.partial))
     return tuple(each.lineage.portable or each.identity for each in envelopes)
 

@@ -28,6 +28,7 @@ from activebroker.fabric.actor_place import pool_for
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.letter_sinks import feed_name, lacks_fields, source_spec
 from activebroker.fabric.loaded_table import SourcedTable, load_table
+from activebroker.fabric.pipelines.automatic import Auto, AutoMode
 from activebroker.fabric.pipelines.tables import makes_same_rows
 from activebroker.fabric.requests.derivation import Packed, Wanted, pack_steps
 from activebroker.fabric.requests.division import in_groups, is_several, places_of
@@ -120,6 +121,7 @@ class Recording:
     tables: dict[str, SourcedTable] = field(default_factory=dict)
     backfill: object = None  # that a step has asked for
     place: Readers | None = None  # for the steps without one; None: that of the last revision
+    auto: Auto | None = None  # if it was given; it then chooses among `place`
     migrations: Mapping[str, Migrate] = field(default_factory=dict)  # by the names of steps
 
     def leave_out_feeds(self) -> list[str]:
@@ -213,11 +215,37 @@ class RecordingFabric:
 
     def _set_place(self, at: object, groups: int | None) -> None:
         """Note the arguments of `apply`. Raises InvalidOption."""
+        if isinstance(at, Auto):
+            self.recording.auto = at
+            at = (self.central_brokers() or None) if at.among is None else at.among
+            groups = groups if at else None
         if at is not None:
             places = places_of([at] if isinstance(at, str) else at, self.recording.pipeline)
             self.recording.place = in_groups(places, groups)
         elif groups is not None:
             raise InvalidOption("groups is for a pipeline at several places: give at= too.")
+
+    def auto_mode(self) -> AutoMode:
+        """Whether the revision has `Auto`. Without an `at=`, it continues as the last one."""
+        auto, last = self.recording.auto, self._last
+        if auto is not None:
+            return "all" if auto.among is None else "among"
+        if self.recording.place is not None or self.placeless:
+            return ""
+        if last.auto == "all" and last.place is not None:
+            self.recording.place = replace(last.place, brokers=tuple(self.central_brokers()))
+        return last.auto
+
+    def central_brokers(self) -> list[str]:
+        """The brokers for `Auto()`: those that it had, which may only be away, and the present ones
+        in the zone of the directory that are outside all sites."""
+        status, last = self._real.status(), self._last
+        brokers = [each for each in status.members if each.broker]
+        brokers = [each for each in brokers if not each.site] or brokers
+        zones = {each.zone for each in brokers if each.name in status.registrars}
+        zones = zones or {each.zone for each in brokers[:1]}
+        earlier = last.place.brokers if last.auto == "all" and last.place else ()
+        return [*dict.fromkeys([*earlier, *sorted(e.name for e in brokers if e.zone in zones)])]
 
     def take_tables(self, filter: object) -> None:
         """Note the tables of files and URLs that a filter reads, before it is packed."""

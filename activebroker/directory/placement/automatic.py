@@ -1,0 +1,246 @@
+"""Places the steps of the pipelines that were applied with `Auto`, and keeps watching.
+
+A watch looks at its pipeline (`measurements.py`), describes it (`surveys.py`), asks the placer
+(`derivation/placer.py`), and carries out the answer by ordinary moves. So all guarantees are those
+of a move, and a step goes only where `eligibility.py` allows. Nothing of a watch is stored: after a
+restart or a revision it measures again. The client's part, which lays the steps out so that they
+can move, is in `fabric/pipelines/automatic.py`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+
+from activebroker.core.errors import ActiveBrokerError, Cause
+from activebroker.core.timeouts import CHANGE_TIMEOUT
+from activebroker.directory.placement.explanations import advise, explain
+from activebroker.directory.placement.measurements import Measurements, StepLoad
+from activebroker.directory.placement.moves import PASSING, MoveCoordinator
+from activebroker.directory.placement.surveys import Surveyor
+from activebroker.directory.requests.context import DirectoryContext, Done
+from activebroker.directory.requests.request_queue import RequestQueue
+from activebroker.directory.requests.steps import Change, Until, together
+from activebroker.directory.topology.channels import Derived
+from activebroker.directory.topology.derivation import Saved
+from activebroker.directory.topology.names import central_brokers
+from activebroker.directory.topology.parts import SUPPLIER
+from activebroker.directory.topology.roles import PartialAggregator
+from activebroker.directory.topology.spools import is_at_suppliers
+from activebroker.protocol.pipelines import Revision
+from activebroker.protocol.placement import PlacementReport, StepPlace
+from activebroker.protocol.requests import Move
+from activebroker.protocol.sources import Readers
+from derivation.layout import Layout
+from derivation.placer import LONGEST_HOLD, Decision, Placer, Timing
+from derivation.split import MoveTo
+
+log = logging.getLogger(__name__)
+TIMING = Timing(smoothing=1.0, patience=1.5, settle=1.0, hold=5.0)
+PERIOD, LONGEST_PERIOD = 1.0, 5.0  # seconds between looks: while something may move, and at rest
+REST = 300.0  # seconds for which a place is not tried again after it has refused a step
+GLANCE = 1.0  # seconds for which a pipeline without a watch is measured for a report
+Submit = Callable[[Move, Done, Change[object]], None]
+
+
+@dataclass(slots=True, eq=False)
+class Watch:
+    """The placement of one revision."""
+
+    names: list[str]  # of its filters
+    splittable: list[str]  # its windows that would allow `partial=True`
+    place: Readers | None  # of its central part
+    measured: Measurements
+    placer: Placer = field(default_factory=lambda: Placer(TIMING))
+    due: float | None = 0.0  # of the next look; None during one
+    period: float = PERIOD
+    costs: dict[MoveTo, float] = field(default_factory=dict)  # see `Surveyor`
+    failures: dict[MoveTo, str] = field(default_factory=dict)  # why places are not used
+    expiry: dict[MoveTo, float] = field(default_factory=dict)  # of those two
+    explained: dict[str, StepPlace] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, revision: Revision) -> Watch:
+        filters = [each for each in revision.steps if each.kind == "filter"]
+        splittable = [each.name for each in filters if each.split == "possible"]
+        measured = Measurements(revision.pipeline)
+        return cls([each.name for each in filters], splittable, revision.place, measured)
+
+
+class AutomaticPlacement:
+    """Keeps the watches. `submit` queues a change as it would a user's move."""
+
+    def __init__(
+        self, context: DirectoryContext, queue: RequestQueue, moves: MoveCoordinator, submit: Submit
+    ) -> None:
+        self._context, self._queue, self._moves, self._submit = context, queue, moves, submit
+        self._watches: dict[str, Watch] = {}  # by pipeline
+        self._glances: list[tuple[float, Done]] = []  # reports that wait for their second look
+
+    def take(self, revision: Revision, is_new: bool = True) -> None:
+        """Begin or end the watch of a pipeline. A new revision says which steps are automatic."""
+        automatic = {each.name for each in revision.steps if each.automatic}
+        watch = Watch.of(revision)
+        for step in self._steps(watch) if is_new else ():
+            step.placement.is_automatic = step.whole.name in automatic and _is_movable(step)
+            self._context.recorder.update(step)
+        self._watches.pop(revision.pipeline, None)
+        if automatic:
+            self._watches[revision.pipeline] = watch
+
+    def explained(self) -> dict[str, StepPlace]:
+        """The places of all automatic steps, as of the last looks."""
+        return {name: e for watch in self._watches.values() for name, e in watch.explained.items()}
+
+    def gather(self, revision: Revision, steps: Iterable[Derived], patience: float) -> Change[None]:
+        """Move automatic steps from their suppliers to a central place, where they can pause for a
+        revision. Raises MoveFailed."""
+        central = self._central(Watch.of(revision))
+        for step in (each for whole in steps for each in whole.steps) if central else ():
+            if step.placement.is_automatic and is_at_suppliers(step) and not step.closed:
+                yield from self._move(step, Move(step.name, central[0], self._context.me, patience))
+
+    def pinning(self, body: Move) -> Change[None]:
+        """Carry out a user's move. The step is then no longer automatic, until the next apply."""
+        yield from self._moves.move(body)
+        step = self._context.graph.channels.get(body.channel)
+        if isinstance(step, Derived) and body.pool is None:
+            step.placement.is_automatic, step.placement.saved = False, None
+
+    def review(self) -> None:
+        """Begin the looks that are due."""
+        now = self._context.now
+        for watch in self._watches.values():
+            if watch.due is not None and now >= watch.due:
+                watch.due = None
+                self._queue.run_beside(self._look(watch), partial(self._looked, watch))
+        due, self._glances = self._glances, []
+        for at, done in due:
+            self._glances.append((at, done)) if now < at else done(None, None)
+
+    def report(self, revisions: Sequence[Revision]) -> Change[list[PlacementReport]]:
+        return together(map(self._report, revisions))
+
+    def _report(self, revision: Revision) -> Change[PlacementReport]:
+        context, watch = self._context, self._watches.get(revision.pipeline)
+        if watch is None or not watch.measured.rates:
+            watch = Watch.of(revision)
+            watch.measured.pipeline += " (a report)"
+            if (yield from self._measure(watch)) is not None:
+                yield Until(lambda done: self._glances.append((context.now + GLANCE, done)))
+                yield from self._measure(watch)
+        steps, known = self._steps(watch), self.explained()
+        places = (known.get(e.name) or StepPlace(e.name, e.at) for e in steps if not e.hidden)
+        if not (central := self._central(watch)):
+            return PlacementReport(revision.pipeline, tuple(places))
+        surveyor = Surveyor(context, steps, watch.measured, central, _is_movable, watch.failures)
+        rate, advice = Layout(surveyor.survey).cost(), advise(surveyor, watch.splittable)
+        return PlacementReport(revision.pipeline, tuple(places), rate, advice)
+
+    def _steps(self, watch: Watch) -> list[Derived]:
+        found = map(self._context.graph.channels.get, watch.names)
+        wholes = (each for each in found if isinstance(each, Derived) and not each.closed)
+        return list(dict.fromkeys(step for each in wholes for step in each.steps))
+
+    def _central(self, watch: Watch) -> list[str]:
+        """The places that the user has named, as far as they are there; else any central ones."""
+        context, place = self._context, watch.place or Readers()
+        named = [*place.brokers]
+        if place.pool is not None and (pool := context.pools.get(place.pool.name)) is not None:
+            pool.kept_until = context.now + REST  # although all its steps may be at the suppliers
+            named = [*context.places_in(pool)]
+        for names in named, central_brokers(context.members):
+            if found := [e for e in names if e in context.members and e not in context.leaving]:
+                return found
+        return []
+
+    def _measure(self, watch: Watch) -> Change[bool | None]:
+        """Take a look, unless the pipeline has no supplier. Returns whether there is news."""
+        steps = self._steps(watch)
+        if not any(each.root.outlets for each in steps):
+            return None
+        return (yield from watch.measured.look(self._context, steps, self._central(watch)))
+
+    def _look(self, watch: Watch) -> Change[bool]:
+        """Measure, and make the moves that are due. Returns whether the pipeline is at rest."""
+        context = self._context
+        for step in (each for each in self._steps(watch) if each.placement.is_automatic):
+            step.placement.saved = step.placement.saved or Saved()
+        has_news = yield from self._measure(watch)
+        for move in [each for each, until in watch.expiry.items() if context.now >= until]:
+            for known in watch.expiry, watch.costs, watch.failures:
+                known.pop(move, None)
+        steps, central = self._steps(watch), self._central(watch)
+        if not central or any(each.recovery.is_waiting for each in steps):
+            return False
+        barred = {move: None for move in watch.failures if move not in watch.costs}
+        surveyor = Surveyor(
+            context, steps, watch.measured, central, _is_mobile, barred, watch.costs
+        )
+        watch.explained = explain(surveyor, watch.failures)
+        if not has_news:
+            return False
+        decision = watch.placer.decide(context.now, surveyor.survey)
+        yield from self._carry_out(watch, surveyor, decision)
+        return not watch.placer.is_pending and any(e.value for e in watch.measured.rates.values())
+
+    def _looked(self, watch: Watch, is_at_rest: object, error: ActiveBrokerError | None) -> None:
+        watch.period = min(1.5 * watch.period, LONGEST_PERIOD) if is_at_rest else PERIOD
+        watch.due = self._context.now + watch.period
+
+    def _carry_out(self, watch: Watch, surveyor: Surveyor, decision: Decision) -> Change[None]:
+        """Make the moves one after the other, and stop at the first that fails."""
+        context, layout = self._context, Layout(surveyor.survey)
+        for move in decision.moves:
+            step, at = surveyor.steps[move.channel], layout.at[move.channel]
+            to = SUPPLIER if layout.places[move.to].is_device else move.to
+            body = Move(step.name, to, context.me, CHANGE_TIMEOUT)
+            change = self._move_if_due(watch, surveyor, step, body)
+            try:
+                yield Until(lambda done: self._submit(body, done, change))  # noqa: B023
+            except ActiveBrokerError as error:
+                log.warning("%r has not moved to %r: %s", step.name, to, error)
+                if error.cause not in (*PASSING, Cause.HELD_UP):
+                    watch.failures[move] = f"it could not move to {to!r}: {error}".removesuffix(".")
+                    watch.expiry[move] = context.now + REST
+                return
+            log.info("%r has moved to %r: %s", step.name, to, decision.reason)
+            events = watch.measured.loads.get(step.name, StepLoad()).events
+            if layout.room(at) < 0 and events:  # it returns when it has fewer events
+                watch.costs[back := MoveTo(step.name, at)] = layout.steps[step.name].load / events
+                watch.failures[back] = f"{at} could not keep up"
+                watch.expiry[back] = context.now + LONGEST_HOLD
+
+    def _move_if_due(
+        self, watch: Watch, surveyor: Surveyor, step: Derived, body: Move
+    ) -> Change[object]:
+        """While the move has waited for its turn, a user, a revision or a supplier may have
+        come."""
+        is_safe = body.to != SUPPLIER or not surveyor.obstacle(step)
+        is_near = body.to != SUPPLIER or surveyor.is_at_devices(step.parent)
+        if watch in self._watches.values() and _is_mobile(step) and is_safe and is_near:
+            yield from self._move(step, body)
+        return None
+
+    def _move(self, step: Derived, body: Move) -> Change[None]:
+        """Move a step without the automatic steps that happen to be beside it at a broker."""
+        for child in self._context.graph.children(step):
+            if _is_mobile(child) and child.beside and step.at != SUPPLIER and body.to != SUPPLIER:
+                yield from self._moves.move(Move(child.name, step.at, body.node, body.patience))
+                self._context.recorder.update(child)
+        try:
+            yield from self._moves.move(body)
+        finally:
+            self._context.recorder.update(step)
+
+
+def _is_movable(step: Derived) -> bool:
+    """Whether a step is a filter that one move relocates alone."""
+    is_divided = step.shard is not None or step.branches or step.hidden or step.suits_readers
+    return type(step) in (Derived, PartialAggregator) and not is_divided
+
+
+def _is_mobile(step: Derived) -> bool:
+    return step.placement.is_automatic and step.can_move

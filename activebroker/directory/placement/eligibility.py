@@ -1,0 +1,58 @@
+"""Where `Auto` may put a step without weakening a guarantee. Each function returns the reason
+against a place, or an empty string."""
+
+from __future__ import annotations
+
+from activebroker.directory.requests.context import DirectoryContext
+from activebroker.directory.topology.channels import Derived
+from activebroker.directory.topology.parts import SUPPLIER
+from activebroker.directory.topology.spools import has_small_devices
+from activebroker.filters.needs import Needs
+from activebroker.protocol.specs import CAUSAL, DIRECT
+
+NO_SPOOL = "it may have state, and a supplier has no spool to keep that"
+
+
+def why_central(step: Derived) -> str:
+    """Why a step needs more of the centre than its events, which alone are measured."""
+    envelope = step.envelope
+    reasons = {
+        "it reads a table": envelope.tables,
+        "it has shared objects": envelope.shares,
+        "it calls other services": envelope.calls,
+        "it has declared its needs": envelope.needs != Needs(),
+        "it reads a log": step.definition.replay,
+    }
+    return next((why for why, applies in reasons.items() if applies), "")
+
+
+def why_not_at_suppliers(context: DirectoryContext, step: Derived) -> str:
+    root, above = step.root, step.parent
+    outlets = root.outlets.values()
+    reasons = {
+        "it takes the events of all suppliers": step.envelope.shared or step.branches,
+        "its events come from a source": any(each.source for each in outlets),
+        "its channel is routed": root.routing != DIRECT or root.order == CAUSAL,
+        "its channel has no supplier now": not (outlets or has_small_devices(root)),
+    }
+    why = next((why for why, applies in reasons.items() if applies), "") or why_central(step)
+    if not why and isinstance(above, Derived) and why_not_at_suppliers(context, above):
+        return f"it is below {above.whole.name!r}, which cannot"
+    return why or why_unsafe(context, step)
+
+
+def why_unsafe(context: DirectoryContext, step: Derived) -> str:
+    """Why the present suppliers could lose the state of a step, or of the filters that a move takes
+    along. With small devices, the stage stays at a broker for all other suppliers."""
+    children = context.graph.children(step)
+    beside = [
+        e for e in children if e.at == SUPPLIER and not (e.closed or e.placement.is_automatic)
+    ]
+    if why := next(filter(None, (why_unsafe(context, each) for each in beside)), ""):
+        return why
+    envelope = step.envelope
+    if has_small_devices(step.root) or (envelope.is_independent and not envelope.lineage.carries):
+        return ""
+    if not all(each.spooled for each in step.root.outlets.values()):
+        return NO_SPOOL
+    return "" if context.records.durable else "it may have state, and no broker has --data"

@@ -1,0 +1,112 @@
+"""Says where a pipeline's steps run and why, and names a placement that would save much."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from activebroker.directory.placement.eligibility import NO_SPOOL, why_central
+from activebroker.directory.placement.surveys import Surveyor
+from activebroker.directory.topology.channels import Derived
+from activebroker.directory.topology.parts import SUPPLIER
+from activebroker.protocol.placement import StepPlace
+from derivation.layout import Layout, Stream
+from derivation.placer import plan, rate_text
+from derivation.split import MoveTo
+
+MUCH = 0.3  # of a pipeline's bytes on slow links, that advice has to save
+
+
+def explain(surveyor: Surveyor, failures: Mapping[MoveTo, str]) -> dict[str, StepPlace]:
+    """Return the place of each automatic step. `failures` says why places are not used."""
+    layout, found = Layout(surveyor.survey), {}
+    for name, step in surveyor.steps.items():
+        if not step.placement.is_automatic:
+            continue
+        place, saves = layout.places[layout.at[name]], _saving(surveyor, layout, name)
+        if place.is_device or place.zone != surveyor.home:
+            near = "at its suppliers" if place.is_device else f"in zone {place.zone!r}"
+            gain = f"saves {rate_text(saves)}" if saves > 0 else "lets another step save bytes"
+            why = f"It runs {near}, which {gain}."
+        else:
+            failure = (text for move, text in failures.items() if move.channel == name)
+            why = f"It runs centrally: {next(failure, '') or _why_not_nearer(surveyor, step)}."
+        found[name] = StepPlace(
+            name, SUPPLIER if place.is_device else place.name, why, max(saves, 0)
+        )
+    return found
+
+
+def _saving(surveyor: Surveyor, layout: Layout, name: str) -> float:
+    """The bytes that a step's place saves, without what the steps below it save themselves."""
+    below = [each for each in layout.steps if name in layout.lineage(each)]
+    others = [each for each in below if each != name]
+    return layout.added(below, home := surveyor.central[0]) - layout.added(others, home)
+
+
+def _why_not_nearer(surveyor: Surveyor, step: Derived) -> str:
+    streams = surveyor.survey.streams
+    taken = sum(each.rate for each in streams if each.target == step.name)
+    made = _rate([each for each in streams if each.source == step.name])
+    if why := why_central(step) or (surveyor.obstacle(step) * (not taken or made < taken)):
+        return why.replace("which cannot", "which cannot run at the suppliers")
+    if not taken:
+        return "no event has come"
+    if made > 1.1 * taken:
+        return f"its output is {made / taken:,.1f} times its input"
+    return "it would save little elsewhere"
+
+
+def _rate(streams: list[Stream]) -> float:
+    most = max((max(each.most, each.rate) for each in streams), default=0.0)
+    return min(most, sum(each.rate for each in streams))
+
+
+def advise(surveyor: Surveyor, splittable: Collection[str]) -> str:
+    """Name a placement that would save much. The surveyor has to count all filters as mobile.
+
+    A `splittable` window is tried as if its suppliers could run it, each with all of its output.
+    A step that cannot run at its suppliers for lack of spools is tried in their zones.
+    """
+    survey, changes = surveyor.survey, dict[str, str]()
+    steps, streams = {each.channel: each for each in survey.steps}, [*survey.streams]
+    places = {each.name: each for each in survey.places}
+    for name, step in surveyor.steps.items():
+        devices = surveyor.devices_of(step)
+        if name in splittable:
+            changes[name], count = "partial=True", max(1, len(step.root.outlets))
+            streams = [
+                replace(e, rate=e.rate * count, most=e.most * count) if e.source == name else e
+                for e in streams
+            ]
+        elif surveyor.obstacle(step) == NO_SPOOL and devices.zone != surveyor.home:
+            changes[name] = "at=EachZone()"
+        else:
+            continue
+        places[devices.name], own = devices, steps[name]
+        steps[name] = replace(own, places=(*(own.places or ()), devices.name))
+    steps = {name: replace(each, load=0.0, loads={}) for name, each in steps.items()}
+    tried = replace(
+        survey, places=(*places.values(),), steps=(*steps.values(),), streams=(*streams,)
+    )
+    layout, moves = Layout(tried), plan(tried).moves
+    for move in moves:
+        layout.move([move.channel], move.to)
+    before = Layout(survey).cost()
+    own_moves = [e for e in moves if e.channel in changes or not _is_automatic(surveyor, e)]
+    if not own_moves or (saved := before - layout.cost()) < MUCH * before:
+        return ""
+
+    def text(move: MoveTo) -> str:
+        to = SUPPLIER if places[move.to].is_device else move.to
+        change = changes.get(move.channel) if to == SUPPLIER else None
+        return f"{move.channel!r} {change or f'at={to!r}'}"
+
+    return (
+        f"To save about {saved / before:.0%} of the {rate_text(before)} on slow links, give "
+        f"{', '.join(map(text, own_moves))}."
+    )
+
+
+def _is_automatic(surveyor: Surveyor, move: MoveTo) -> bool:
+    return surveyor.steps[move.channel].placement.is_automatic

@@ -1,0 +1,186 @@
+"""Measures a pipeline: the bytes between its steps, and the time that they need.
+
+Each look asks the brokers that have a part of the pipeline, and a few of its suppliers in turn. The
+others count as those do. Small devices are not asked: their port's node has their streams.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from activebroker.core.timeouts import DISTANT_TIMEOUT, HEARTBEAT, REPORT_TIMEOUT
+from activebroker.directory.requests.context import DirectoryContext
+from activebroker.directory.requests.steps import Attempt, Calls, Change
+from activebroker.directory.topology.channels import Channel, Derived
+from activebroker.directory.topology.spools import holders
+from activebroker.protocol.placement import NodeTraffic, ReportTraffic
+from activebroker.protocol.versions import PLACEMENT
+
+SAMPLE = 4  # suppliers that a look asks for being the busiest; and as many for being next
+
+
+class Edge(NamedTuple):
+    """A stream, wherever its steps run."""
+
+    channel: str
+    node: str  # of a root channel's suppliers; empty for a step's output
+    consumer: str  # as in `Sent`; `ALL` for all events of the channel
+    target: str
+
+
+ALL = "all events"
+
+
+@dataclass(slots=True)
+class Rate:
+    """Bytes a second of a stream that may come in bursts, as from a window. A burst counts for the
+    whole time since the one before."""
+
+    value: float = 0.0
+    _burst: float = 0.0
+    _silence: float = 0.0  # seconds since
+
+    def add(self, rate: float, seconds: float, has_input: bool) -> None:
+        """Without input, silence says nothing about a step, so the value stays."""
+        self._silence += seconds
+        if rate:
+            self._burst = rate * seconds
+            self.value, self._silence = self._burst / self._silence, 0.0
+        elif has_input:
+            self.value = min(self.value, self._burst / self._silence)
+
+
+class StepLoad(NamedTuple):
+    """What a step asks for."""
+
+    events: float = 0.0  # a second, at all its nodes
+    busy: float = 0.0  # the share of time, at the busiest node
+    cpu: float = 0.0  # CPUs, at all nodes
+
+
+@dataclass(slots=True)
+class Measurements:
+    """What is known of one pipeline's traffic."""
+
+    pipeline: str
+    rates: dict[Edge, Rate] = field(default_factory=dict)
+    loads: dict[str, StepLoad] = field(default_factory=dict)
+    upkeep: dict[str, Rate] = field(default_factory=dict)  # of steps' checkpoints
+    cores: dict[str, float] = field(default_factory=dict)  # by broker
+    other_loads: dict[str, float] = field(default_factory=dict)  # of brokers, beside these steps
+    _reports: dict[str, NodeTraffic] = field(default_factory=dict)  # the last of each node
+    _asked_at: dict[str, float] = field(default_factory=dict)
+    _stages: list[int] = field(default_factory=list)  # of the steps at brokers, at the last look
+    _time: float = -math.inf
+
+    def look(
+        self, context: DirectoryContext, steps: Sequence[Derived], brokers: Collection[str]
+    ) -> Change[bool]:
+        """Ask the nodes of `steps`, and these `brokers`. Returns whether there is news."""
+        channels: dict[Channel, None] = {e: None for step in steps for e in (*step.sources, step)}
+        by_node: dict[str, dict[str, None]] = {name: {} for name in brokers}
+        for channel in channels:
+            for outlet in channel.outlets.values():
+                by_node.setdefault(outlet.node, {})[channel.name] = None
+        members = context.members
+        known = [e for e in by_node if e in members and members[e].protocols[1] >= PLACEMENT]
+        hosts = [e for e in known if members[e].is_broker or members[e].pool]
+        programs = [each for each in known if each not in hosts]
+        asked = [*hosts, *self._sample(context, programs)]
+        calls: Calls = [(e, ReportTraffic(self.pipeline, (*by_node[e],))) for e in asked]
+        is_distant = any(members[each].is_distant for each in asked)
+        answers = yield from Attempt[NodeTraffic](
+            calls, DISTANT_TIMEOUT if is_distant else REPORT_TIMEOUT
+        )
+        seconds, self._time = context.now - self._time, context.now
+        self._asked_at = {e: self._asked_at[e] for e in known if e in self._asked_at}
+        self._asked_at |= dict.fromkeys(asked, context.now)
+        stages = [id for step in steps for id, e in step.stages.items() if e.node in hosts]
+        stages, self._stages = self._stages, stages
+        if stages != self._stages:  # what steps do during a move says nothing about them
+            self._reports.clear()
+            return False
+        reports = self._reports | dict(zip(asked, answers, strict=True))
+        self._reports = {e: own for e in known if (own := reports.get(e)) and own.seconds}
+        if not self._reports or any(e not in self._reports for e in hosts if by_node[e]):
+            return False
+        heard = sum(each in self._reports for each in programs)
+        if programs and not heard:
+            return False
+        weights = {e: 1.0 if e in hosts else len(programs) / heard for e in self._reports}
+        self._take_loads(steps, weights, hosts)
+        self._take_rates(context, channels, weights, seconds)
+        self._take_upkeep(steps, seconds)
+        return True
+
+    def _sample(self, context: DirectoryContext, programs: list[str]) -> Iterable[str]:
+        """Choose the programs to ask. One on a metered link is asked once in its heartbeat."""
+
+        def busy(name: str) -> float:
+            return sum(each.busy for each in self._reports.get(name, NodeTraffic()).work)
+
+        def is_due(name: str) -> bool:
+            heartbeat = context.members[name].heartbeat
+            is_metered = heartbeat > HEARTBEAT and name in self._reports
+            return not is_metered or context.now >= self._asked_at[name] + heartbeat
+
+        due = [each for each in programs if is_due(each)]
+        oldest = sorted(due, key=lambda name: self._asked_at.get(name, -math.inf))
+        return dict.fromkeys([*sorted(due, key=busy, reverse=True)[:SAMPLE], *oldest[:SAMPLE]])
+
+    def _take_loads(
+        self, steps: Sequence[Derived], weights: dict[str, float], hosts: list[str]
+    ) -> None:
+        waiting = {each.name for each in steps if each.envelope.calls}  # they are busy without CPU
+        self.loads = {}
+        for node, report in self._reports.items():
+            for work in report.work:
+                events, busy, cpu = self.loads.get(work.channel, StepLoad())
+                self.loads[work.channel] = StepLoad(
+                    events + weights[node] * work.events,
+                    max(busy, work.cpu if work.channel in waiting else work.busy),
+                    cpu + weights[node] * work.cpu,
+                )
+            if node in hosts:
+                self.cores[node] = report.cores
+                self.other_loads[node] = max(0.0, report.cpu - sum(e.cpu for e in report.work))
+
+    def _take_rates(
+        self,
+        context: DirectoryContext,
+        channels: Iterable[Channel],
+        weights: dict[str, float],
+        seconds: float,
+    ) -> None:
+        steps = {each.name for each in channels if isinstance(each, Derived)}
+        # The streams into a step that small devices run carry its results.
+        lent = {e.name for e in channels if isinstance(e, Derived) and holders(e)}
+        found, speakers = defaultdict[Edge, float](float), dict[tuple[str, str], str]()
+        for node, report in self._reports.items():
+            if (member := context.members.get(node)) is None:
+                continue
+            # One program stands for all suppliers of its zone.
+            zone = member.zone, member.site
+            own = node if member.is_broker or member.pool else speakers.setdefault(zone, node)
+            made = ((name, ALL, "", rate) for name, rate in report.made.items())
+            sent = ((e.channel, e.consumer, e.target, e.rate) for e in report.sent)
+            for channel, consumer, target, rate in (*made, *sent):
+                edge = Edge(channel, "" if channel in steps else own, consumer, target)
+                found[edge] += weights[node] * rate
+        self.rates = {edge: self.rates.get(edge) or Rate() for edge in found}
+        for edge, rate in found.items():
+            if edge.consumer not in lent:
+                has_input = self.loads.get(edge.channel, StepLoad()).events > 0
+                self.rates[edge].add(rate, seconds, has_input)
+
+    def _take_upkeep(self, steps: Sequence[Derived], seconds: float) -> None:
+        sizes = {e.channel: e.state_bytes for own in self._reports.values() for e in own.work}
+        for step in steps:
+            if (saved := step.placement.saved) is not None and step.recovers:
+                nbytes = saved.nbytes + saved.renewed * sizes.get(step.name, 0.0)
+                self.upkeep.setdefault(step.name, Rate()).add(nbytes / seconds, seconds, False)
+                saved.nbytes, saved.renewed = 0, 0.0

@@ -1,0 +1,137 @@
+"""`Auto`, and the layout that lets the directory move a pipeline's steps.
+
+A layout cannot change without a revision, but places can. So the steps that could run near their
+suppliers stay undivided, and a window below them is split in advance. Its halves start at a broker.
+All other steps are divided as for a list of brokers. The directory's part is in
+`directory/placement/automatic.py`.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from dataclasses import replace as replace_recorded
+from typing import TYPE_CHECKING, Literal
+
+from msgspec.structs import replace
+
+from activebroker.core.errors import InvalidFilter
+from activebroker.fabric.pipelines.matching import code_of
+from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, PipelineInfo, Revision, Step
+from activebroker.protocol.sources import Readers
+
+if TYPE_CHECKING:
+    from activebroker.fabric.actor_place import ActorPlace
+    from activebroker.fabric.pipelines.recording import Recorded
+
+AutoMode = Literal["", "all", "among"]
+
+
+@dataclass(frozen=True, slots=True)
+class Auto:
+    """For `Fabric.apply`: the fabric places each step that has no `at=`, and keeps watching.
+
+    Steps that reduce their input move towards their suppliers. Steps that expand it, or that a
+    device is too slow for, move away from them. The rest is divided `among` a list of brokers or
+    the actors of a `RayPlace`; by default, among all brokers outside the sites. State goes only
+    where a spool or a checkpoint keeps it. See docs/guide/placement.md.
+    """
+
+    among: str | Sequence[str] | ActorPlace | None = None
+
+
+def near_suppliers(steps: Sequence[Recorded]) -> set[str]:
+    """The filters that take each supplier's events by themselves, from the supplier on."""
+    found, own = set[str](), {each.step.name for each in steps}
+    read = {each.step.parents[0] for each in steps if _is_divisible_source(each)}
+    for step in (each.step for each in steps if _is_near(each.step, own - found, read)):
+        if step.envelope is not None and not step.envelope.shared:
+            found.add(step.name)
+    return found
+
+
+def _is_near(step: Step, central: set[str], read: set[str]) -> bool:
+    is_plain = step.kind == "filter" and not (step.branches or step.since or step.partitioning)
+    return is_plain and step.parents[0] not in central and step.parents[0] not in read
+
+
+def _is_divisible_source(recorded: Recorded) -> bool:
+    """A source with a broker of its own is like a supplier there."""
+    return recorded.step.kind == "source" and recorded.step.at == ANYWHERE
+
+
+def split_windows(steps: list[Recorded], last: Revision | None, is_automatic: bool) -> None:
+    """Mark the windows that could have `partial=True`, and give it to them under `Auto`. A window
+    that the last revision has with the same code stays as it is, so that it is recognised."""
+    earlier = {code_of(each): each.split for each in (last.steps if last else ())}
+    near, own = near_suppliers(steps), {each.step.name for each in steps}
+    read = {each.step.parents[0] for each in steps if each.step.kind == "source"}
+    for number, each in enumerate(steps):
+        if _is_near(each.step, own - near, read) and _allows_partial(each):
+            each.step = replace(each.step, split="possible")
+            has_run = code_of(each.step) in earlier
+            if not has_run and (is_automatic or "made" in earlier.values()):
+                steps[number] = _with_partial(each, True)
+
+
+def keep_splits(steps: list[Recorded], info: PipelineInfo, is_automatic: bool) -> None:
+    """Let each window that runs keep its form, which its state depends on. The steps have their
+    names now."""
+    before = {each.name: each.split for each in (info.last.steps if info.last else ())}
+    for number, each in enumerate(steps):
+        name = each.step.name
+        wanted = before.get(name) == "made" if name in info.running else is_automatic
+        if each.step.split and wanted != (each.step.split == "made"):
+            steps[number] = _with_partial(each, wanted)
+
+
+def _allows_partial(recorded: Recorded) -> bool:
+    """Whether a window has the same results from partial aggregates."""
+    if recorded.packed is None or recorded.step.partial or not recorded.packed.envelope.alignment:
+        return False
+    return getattr(recorded.packed.filter, "__allows_partial__", False) and _is_free(recorded)
+
+
+def _with_partial(recorded: Recorded, partial: bool) -> Recorded:
+    step, packed = recorded.step, recorded.packed
+    assert packed is not None and recorded.pack is not None
+    window = copy.copy(getattr(packed.filter, "whole"))  # noqa: B009
+    window.partial = partial
+    with suppress(InvalidFilter):
+        packed = recorded.pack(window, [(step.parents[0], recorded.inputs[0])])
+        step = replace(step, envelope=packed.envelope, type=packed.envelope.output)
+        step = replace(step, partial=packed.partial and packed.partial.envelope)
+        step = replace(step, split="made" if partial else "possible")
+    return replace_recorded(recorded, step=step, packed=packed)
+
+
+def _is_free(recorded: Recorded) -> bool:
+    """Whether a step is a filter that its user has not divided, nor sent to Spark."""
+    step = recorded.step
+    return step.kind == "filter" and not (recorded.places or step.partitioning or recorded.on_spark)
+
+
+def undivided(steps: Sequence[Recorded], place: Readers | None, info: PipelineInfo) -> None:
+    """Mark the steps without a place as automatic. Those near the suppliers get their first place,
+    which keeps the division off them, unless they run divided already."""
+    near = near_suppliers(steps)
+    for each in (e for e in steps if _is_free(e) and e.step.at == ANYWHERE):
+        each.step = step = replace(each.step, automatic=True)
+        running = info.running.get(step.name)
+        is_divided = running is not None and (running.step.gathers or running.step.partitioning)
+        is_divided = is_divided or any(
+            e.step.shard and e.step.shard.whole == step.name for e in info.running.values()
+        )
+        if place is not None and step.name in near and not is_divided:
+            at = POOL if place.pool else place.brokers[0]
+            each.step = replace(step, at=at, pool=place.pool)
+
+
+def laid_out(steps: Sequence[Recorded]) -> None:
+    """Leave only those steps automatic that the division has left in one piece."""
+    for each in steps:
+        step = each.step
+        if step.shard or step.gathers or step.partitioning or step.branches or step.at == READERS:
+            each.step = replace(step, automatic=False)

@@ -1,0 +1,76 @@
+"""Measures the streams and the loads of a pipeline's steps at one node, for the placer.
+
+The node takes the differences itself, since only it knows which flows have come and gone. So a
+report has a row for each consumer, however many suppliers the node has.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+from activebroker.node.dataplane.plane import Plane
+from activebroker.node.stage.status import status_of
+from activebroker.protocol.placement import NodeTraffic, ReportTraffic, Sent, Work
+from activebroker.protocol.status import StageStatus
+
+MOST_PIPELINES = 1000  # whose last readings are kept
+
+
+@dataclass(slots=True)
+class _Reading:
+    time: float
+    cpu_seconds: float
+    channels: tuple[str, ...]
+    flows: dict[int, tuple[int, int]] = field(default_factory=dict)  # offered and sent bytes
+    stages: dict[int, StageStatus] = field(default_factory=dict)
+
+
+class TrafficMeter:
+    """Answers `ReportTraffic`."""
+
+    def __init__(self, plane: Plane) -> None:
+        self._plane = plane
+        self._last: dict[str, _Reading] = {}  # by pipeline
+
+    def report(self, order: ReportTraffic, cpu_seconds: float) -> NodeTraffic:
+        """Return the averages since the last report. The node has used `cpu_seconds` in all."""
+        plane, channels = self._plane, {*order.channels}
+        now = _Reading(plane.context.now, cpu_seconds, order.channels)
+        last, self._last[order.pipeline] = self._last.pop(order.pipeline, now), now
+        if len(self._last) > MOST_PIPELINES:
+            del self._last[next(iter(self._last))]
+        sent, made = defaultdict[tuple[str, str, str], int](int), defaultdict[str, int](int)
+        work = []
+        for outlet in (each for each in plane.outlets.values() if each.channel in channels):
+            most = 0
+            for id, flow in outlet.flows.items():
+                offered, nbytes = last.flows.get(id, (0, 0))
+                now.flows[id] = flow.offered_bytes, flow.sent_bytes
+                most, name = max(most, flow.offered_bytes - offered), flow.spec.subscriber
+                key = ("", flow.spec.target) if name.startswith("inlet ") else (name, "")
+                sent[outlet.channel, *key] += max(0, flow.sent_bytes - nbytes)
+            made[outlet.channel] += most
+        for stage in (each for each in plane.stages.records() if each.spec.channel in channels):
+            now.stages[stage.spec.id] = status_of(stage, plane.blocks.here)
+        if (seconds := now.time - last.time) <= 0 or not channels <= {*last.channels}:
+            return NodeTraffic(cores=plane.context.cores)
+        for id, own in now.stages.items():
+            work.append(_work(own, last.stages.get(id, StageStatus(id, own.channel)), seconds))
+        return NodeTraffic(
+            seconds,
+            [Sent(*key, nbytes / seconds) for key, nbytes in sent.items()],
+            {name: nbytes / seconds for name, nbytes in made.items()},
+            work,
+            max(0.0, cpu_seconds - last.cpu_seconds) / seconds,
+            plane.context.cores,
+        )
+
+
+def _work(now: StageStatus, before: StageStatus, seconds: float) -> Work:
+    """A filter that falls behind needs more time than it has had, and one that catches up less."""
+    taken = max(0, now.taken_events - before.taken_events)
+    come = max(0, taken + now.queue_length - before.queue_length)
+    busy = max(0.0, now.busy_seconds - before.busy_seconds) * (come / taken if taken else 1.0)
+    cpu = max(0.0, now.cpu_seconds - before.cpu_seconds)
+    return Work(now.channel, come / seconds, busy / seconds, cpu / seconds, now.state_bytes or 0)
