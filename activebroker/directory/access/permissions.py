@@ -23,7 +23,6 @@ from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.steps import Change
 from activebroker.directory.topology.channels import Channel, Derived, Root
 from activebroker.directory.topology.rights import is_key_holders_broker
-from activebroker.directory.topology.roles import Keeper
 from activebroker.events import JSON, TypeDescription, TypeRegistry
 from activebroker.protocol.allow_list import Rule, has_pickles, rule_of
 from activebroker.protocol.devices import ForgetDevice
@@ -124,9 +123,9 @@ class Permissions:
         """Raise AccessDenied if a request would change a guarded table, or move it to a place other
         than a broker with the fabric's key. The table's stage gets rows that its member may not
         see."""
-        known = self._graph.channels.get(body.channel)
+        known = self._graph.keeper(body.channel)
         stays = isinstance(body, Move) and is_key_holders_broker(body.to)
-        if isinstance(known, Keeper) and known.is_guarded and not stays:
+        if known is not None and known.is_guarded and not stays:
             raise AccessDenied(
                 f"Table {known.name!r} has a right, so it can only be moved to a broker with the "
                 "fabric's key.",

@@ -8,7 +8,6 @@ from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.steps import Attempt, Change
 from activebroker.directory.topology.channels import Derived
 from activebroker.directory.topology.names import channel_named
-from activebroker.directory.topology.roles import KeyGroup
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.migrations import MigrateAhead, MigrateStage, MigrationProgress
 
@@ -19,10 +18,9 @@ def migrate_ahead(context: DirectoryContext, body: MigrateAhead) -> Change[Migra
     channel, envelope = channel_named(context.graph, body.channel), body.envelope
     if not isinstance(channel, Derived) or channel.envelope.author or channel.envelope.several:
         return MigrationProgress(is_ready=True)
-    groups: list[Derived] = [each for each in channel.inner if isinstance(each, KeyGroup)]
     places = [
         (step, node, stage)
-        for step in groups or [channel]
+        for step in channel.key_groups or [channel]
         if step.recovers and not (step.stopped or step.closed)
         if step.checkpoint is not None and blocks_of(step.checkpoint.state)
         for node, stage in step.places

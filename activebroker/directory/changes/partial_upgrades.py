@@ -10,7 +10,6 @@ from __future__ import annotations
 from activebroker.core.errors import Cause
 from activebroker.directory.changes.upgrades import STAYS, ChangeFailure
 from activebroker.directory.topology.channels import Derived
-from activebroker.directory.topology.roles import Merger
 from activebroker.protocol.requests import Reconfigure
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.upgrades.next_version import version_of
@@ -18,7 +17,7 @@ from activebroker.shipping.upgrades.next_version import version_of
 
 def steps_ahead(channel: Derived) -> list[Derived]:
     """Return the key groups and the partitioner that have a later version than their merger."""
-    steps = (*channel.branches, channel.entry) if isinstance(channel, Merger) else ()
+    steps = *channel.key_groups, channel.entry
     number = channel.envelope.lineage.number
     return [each for each in steps if each.envelope.lineage.number > number]
 

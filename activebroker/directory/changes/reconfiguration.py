@@ -41,7 +41,7 @@ from activebroker.directory.tables.table_references import check_tables, forget_
 from activebroker.directory.topology.channels import Derived
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.names import channel_named
-from activebroker.directory.topology.roles import FanOut, Log, Merger, Sequencer, Sink
+from activebroker.directory.topology.roles import Log
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.protocol.orders import OTHER_BASE
 from activebroker.protocol.requests import DescribeFilter, Reconfigure
@@ -174,18 +174,17 @@ def conclude(
 
 def _is_mixed(channel: Derived) -> bool:
     """Whether key groups have, or may get, another envelope than their merger."""
-    groups = channel.branches if isinstance(channel, Merger) else ()
-    return any(each.next or each.envelope != channel.envelope for each in groups)
+    return any(each.next or each.envelope != channel.envelope for each in channel.key_groups)
 
 
 def _with_filter(graph: Graph, name: str) -> Derived:
     channel = channel_named(graph, name)
     if not isinstance(channel, Derived):
         raise InvalidFilter(f"Channel {channel.name!r} is not derived: it has no filter.")
-    if isinstance(channel, Log | Sink | Sequencer | FanOut):
-        what = "fan-out" if isinstance(channel, FanOut) else type(channel).__name__.lower()
+    if not channel.has_filter:
         raise InvalidFilter(
-            f"Channel {channel.name!r} is a {what}, and has no filter that could be changed.",
+            f"Channel {channel.name!r} is a {channel.noun}, and has no filter that could be "
+            "changed.",
             cause=Cause.IS_LOG if isinstance(channel, Log) else "",
         )
     return channel
@@ -236,9 +235,7 @@ def _change_steps(
 ) -> Change[ChangeFailure | None]:
     """Give the request's envelope to the steps that have the filter's code. Returns what went
     wrong, or None."""
-    new, levels = body.envelope, [[channel]]
-    if isinstance(channel, Merger):
-        levels = [[channel.entry], [*channel.branches], [channel]]
+    new, levels = body.envelope, channel.levels
     inner = [step for level in reversed(levels[:-1]) for step in level]
     done = [step for step in inner if body.upgrades and has_version(step, new)]
 

@@ -28,7 +28,7 @@ from activebroker.directory.requests.steps import Attempt, Change
 from activebroker.directory.streams import gaps
 from activebroker.directory.streams.supplier_notices import upstream
 from activebroker.directory.topology.channels import Derived, Root, inputs_of
-from activebroker.directory.topology.roles import JoinBranch, Log, Partitioner, Sink
+from activebroker.directory.topology.roles import Log, Partitioner, Sink
 from activebroker.directory.topology.stage_specs import began_sequenced
 from activebroker.matching.chunk import COUNTED
 from activebroker.matching.offers import NOTHING
@@ -112,7 +112,7 @@ def _affected(
     for parent in ahead:
         for child in context.graph.children(parent):
             if not (child.closed or child in prefixes or isinstance(child, Log)):
-                prefixes[child] = child.prefix * isinstance(child, JoinBranch) + prefixes[parent]
+                prefixes[child] = child.output_name(prefixes[parent])
                 ahead.append(child)
     # Without states, counts and failed events, each subscriber can change versions where it is.
     is_plain = all(isinstance(each, Sink) or device_filters.can_leave(each) for each in prefixes)

@@ -140,8 +140,9 @@ class StoppedUpgrades:
             before = yield from missed_input.report_all(self._context, channel)
             yield from self._begin_anew(channel)
             yield from epochs.begun_anew(self._context, channel)
-            logs = (each for each in graph.children(channel) if isinstance(each, Log))
-            for log in [each for each in logs if each.stopped and not each.closed]:
+            for log in [
+                each for each in graph.logs_of(channel) if each.stopped and not each.closed
+            ]:
                 yield from self._reopen(log)
         else:
             channel.recovery.resume()  # an earlier repair is over

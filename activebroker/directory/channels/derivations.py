@@ -70,7 +70,7 @@ from activebroker.directory.topology.redeployment import (
     remedy,
 )
 from activebroker.directory.topology.rights import check_right, right_of
-from activebroker.directory.topology.roles import Keeper, Log, Sink
+from activebroker.directory.topology.roles import Keeper, Log, Sink, is_store_log
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.events import ANY, describe
 from activebroker.protocol.gaps import GapRecord
@@ -226,7 +226,7 @@ class Derivations:
         for source in sources.values():
             check_right(right, source)
             _check_siblings(body, source)
-        if body.at == SUPPLIER and (homes := [e.home for e in logs.values() if isinstance(e, Log)]):
+        if body.at == SUPPLIER and (homes := [e.history_at for e in logs.values() if e.history_at]):
             body = replace(body, at=homes[0])
         parent = junction_for(self._context, body) if body.branches else sources[body.channel]
         is_away = body.again and body.log is not None and body.at not in self._members
@@ -308,7 +308,7 @@ class Derivations:
     def _names_lost_broker(self, body: Derive, known: Channel | None) -> bool:
         """Whether a request names brokers that are down, and from which its filter has been
         recovered. A deployment script then still finds the channel."""
-        if isinstance(known, Log) and known.spec.in_store:
+        if is_store_log(known):
             return body.at not in self._members and is_same_log(known, body)
         if not isinstance(known, Derived) or body.log is not None:
             return False

@@ -25,6 +25,7 @@ from activebroker.core.timeouts import EXPECTED_SINK_TIMEOUT, LOG_LAST_WRITE_TIM
 from activebroker.directory.connectors import unwritten
 from activebroker.directory.records.format import FLAG, LACKS_SINK
 from activebroker.directory.requests.context import DirectoryContext
+from activebroker.directory.requests.hops import lineage
 from activebroker.directory.streams import gaps
 from activebroker.directory.streams.supplier_notices import upstream
 from activebroker.directory.topology.channels import Channel, Derived, PlacedInlet, Root
@@ -38,8 +39,8 @@ log = logging.getLogger(__name__)
 
 def hold_until_written(context: DirectoryContext, tops: Sequence[Channel]) -> None:
     """Hold the commits of sources until the sinks below these closing channels have ended."""
-    for sink in context.graph.subtree(*tops):
-        if isinstance(sink, Sink) and not sink.closed and not sink.stopped:
+    for sink in context.graph.sinks_from(*tops):
+        if not sink.closed and not sink.stopped:
             roots = [each for each in upstream(sink) if each.sources and each not in tops]
             sink.closing = tuple(sink.stages.values())
             for stage in sink.closing if roots else ():
@@ -64,9 +65,8 @@ def is_held(context: DirectoryContext, root: Root) -> bool:
 
 def stop_sources(context: DirectoryContext, tops: Sequence[Channel]) -> None:
     """Stop the sources that read only for these channels, if a sink loses events with them."""
-    ending = context.graph.subtree(*tops)
-    sinks = [each for each in ending if isinstance(each, Sink)]
-    related = {*ending, *(each for sink in sinks for each in _ancestors(sink))}
+    ending, sinks = context.graph.subtree(*tops), context.graph.sinks_from(*tops)
+    related = {*ending, *(each for sink in sinks for each in lineage(sink))}
     for root in dict.fromkeys(root for sink in sinks for root in upstream(sink) if root.sources):
         inlets = list(_inlets(context, root))
         idle = root.idle_subscribers or ()  # as other shards of a sink that is discarded
@@ -215,12 +215,6 @@ def _ended(
     for root in upstream(sink):
         root.closing_sinks.discard(sink)
     context.set_timer(("sources", ""), 0.0)
-
-
-def _ancestors(channel: Channel) -> Iterator[Channel]:
-    for source in channel.sources if isinstance(channel, Derived) else ():
-        yield source
-        yield from _ancestors(source)
 
 
 def _inlets(context: DirectoryContext, root: Root) -> Iterator[tuple[Channel, PlacedInlet]]:

@@ -46,7 +46,7 @@ from activebroker.directory.topology.derivation import Definition, Placement
 from activebroker.directory.topology.parts import SUPPLIER
 from activebroker.directory.topology.recovery import Halted
 from activebroker.directory.topology.recovery_records import NoCheckpoint
-from activebroker.directory.topology.roles import Keeper, Log, Partitioner, Sequencer
+from activebroker.directory.topology.roles import Partitioner
 from activebroker.protocol.copies import CODE
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.history import SpoolAnswer
@@ -144,9 +144,6 @@ def _derived(
     if closed is not None and isinstance(above := channel.parent, Junction):
         shape = tuple[bool, dict[str, Offsets | None]]
         above.keeps_offsets, above.closed_parents = decode(closed, type=shape)
-    if isinstance(channel, Log):
-        channel.number = stored.number
-        channel.home = channel.pinned or stored.at
     channel.stay.generation, channel.stay.behind = stored.generation, stored.behind
     if channel.recovers:
         # With an empty checkpoint, a filter takes what suppliers publish again.
@@ -180,14 +177,11 @@ def _derived(
         channel.spool_answers[supplier] = decode(value, type=SpoolAnswer)
     for table, value in sorted(records.of(LOADED, name).items()):
         channel.table_reads.loaded[table] = decode(value, type=int)
-    if isinstance(channel, Keeper) and channel.checkpoint is not None:
-        channel.publish(channel.checkpoint)
+    channel.restore(stored.number)
     if channel.shared is not None:
         shared = records.of(SHARED, name)
         entries = {int(each): shared[each] for each in shared if each != BASE}
         channel.shared.restore(shared.get(BASE), entries)
-    if isinstance(channel, Sequencer):
-        channel.root.sequencer = channel
     return channel
 
 

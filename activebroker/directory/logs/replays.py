@@ -43,8 +43,8 @@ def place_of(channel: Channel, at: str) -> str:
     "supplier" is the log's broker."""
     if at == SUPPLIER and isinstance(channel, Derived):
         for head in channel.entry.branches or [channel.entry]:
-            if head.definition.replay is not None and isinstance(head.parent, Log):
-                return head.parent.home
+            if head.definition.replay is not None and head.parent.history_at:
+                return head.parent.history_at
     return at
 
 

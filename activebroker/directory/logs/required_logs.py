@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from activebroker.core.errors import Cause
 from activebroker.directory.requests.steps import Calls
-from activebroker.directory.topology.channels import Channel, Derived, Made, Relay, Root
+from activebroker.directory.topology.channels import Channel, Made, Relay, Root
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.names import serving
 from activebroker.directory.topology.parts import PlacedOutlet
@@ -15,8 +15,8 @@ from activebroker.protocol.orders import LogNotice
 
 
 def logs_of(graph: Graph, channel: Channel) -> list[Log]:
-    """The logs of a channel, with those that were closed and are still remembered."""
-    return [each for each in graph.children(serving(channel)) if isinstance(each, Log)]
+    """As `Graph.logs_of`, for the step that serves a channel's subscribers."""
+    return graph.logs_of(serving(channel))
 
 
 def log_notices(
@@ -48,11 +48,10 @@ def lost_logs(graph: Graph, made: Made, why: str) -> Calls:
     """Return the calls that tell suppliers that their events no longer reach a log, because `made`
     takes no more events. Make these calls before anything retained for `made` is released."""
     if isinstance(made, Relay):
-        fed = [each.makes for each in made.wanting if isinstance(each.makes, Derived)]
+        fed, outlets = [each.makes for each in made.wanting], [made.own]
     else:
-        fed = [made]
+        fed, outlets = [made], None
     logs = [each for each in fed if isinstance(each, Log)]
     if any(isinstance(each, Sequencer) for each in fed):
         logs += logs_of(graph, made.root)
-    outlets = [made.own] if isinstance(made, Relay) else None
     return log_notices((each for each in logs if not each.closed), outlets, lost=why)

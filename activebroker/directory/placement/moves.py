@@ -49,7 +49,7 @@ from activebroker.directory.topology.names import (
 from activebroker.directory.topology.parts import CONSUMER, SPARK, SUPPLIER, PlacedOutlet
 from activebroker.directory.topology.pools import pool_with
 from activebroker.directory.topology.recovery_records import NoCheckpoint, Refusals
-from activebroker.directory.topology.roles import Log, Partitioned, Sink
+from activebroker.directory.topology.roles import Log, Partitioned, Sink, is_store_log
 from activebroker.directory.topology.spools import (
     HAS_SMALL_DEVICES,
     has_small_devices,
@@ -171,7 +171,7 @@ class MoveCoordinator:
         if body.others:
             has = f"Channel {channel.name!r} has no key groups"
             check(has, Feature.RESCALE, Feature.TOO_FEW_KEY_GROUPS, channel=channel.name)
-        if isinstance(channel, Log) and channel.spec.in_store:
+        if is_store_log(channel):
             yield from self._move_log(channel, broker_named(self._members, body.to))
             return
         if (

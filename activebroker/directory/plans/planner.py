@@ -23,7 +23,6 @@ from activebroker.directory.topology.derivation import Definition
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.names import free_name
 from activebroker.directory.topology.parts import SUPPLIER
-from activebroker.directory.topology.roles import Log
 from activebroker.events import describe
 from activebroker.protocol.requests import Derive
 from activebroker.protocol.roles import BranchRole, LogRole, PartRole, SinkRole
@@ -78,7 +77,7 @@ def plan_for(
     if body.partial is not None:
         stem = name.removesuffix(f".{body.envelope.name}")  # see `default_name`
         first = named(stem if stem != name and is_partial(stem) else f"{name}.{PARTIAL}")
-        at = parent.home if replay and isinstance(parent, Log) else _beside(parent, body.at)
+        at = (parent.history_at if replay else "") or _beside(parent, body.at)
         plan[:1] = _in_halves(plan[0], body.partial, first, at)
     if body.branches:
         plan[:1] = _joined(plan[0], body.branches, inputs, lambda each: named(f"{name}/{each}"))
@@ -121,8 +120,8 @@ def _place_of_partitioner(body: Derive, parent: Channel, at_brokers: bool) -> st
         return body.at
     if body.branches or body.partial or (parent.root.devices and not parent.recovers):
         return body.at
-    if isinstance(parent, Log):
-        return parent.home
+    if parent.history_at:
+        return parent.history_at
     is_one = body.envelope.shared or body.envelope.alignment is not None
     return body.at if is_one or (at_brokers and not parent.recovers) else _beside(parent, body.at)
 

@@ -54,7 +54,7 @@ from activebroker.directory.topology.channels import (
     inputs_of,
 )
 from activebroker.directory.topology.graph import Graph
-from activebroker.directory.topology.roles import Log, Partitioned, Partitioner, Sink
+from activebroker.directory.topology.roles import Log, Partitioner
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.copies import BLOCK, CODE, OUTPUT
 from activebroker.protocol.letters import BLOCK_PREFIX
@@ -111,7 +111,7 @@ class Recorder:
                 for supplier in part.table_reads.stretches:
                     self.stretches(part, supplier)
         for part in (channel, *filter(None, parts)):
-            for source in part.sources if isinstance(part, Derived) else ():
+            for source in part.inputs:
                 self.filter(source, part.name)
         while isinstance(channel, Derived) and channel.versions is channel.parent.versions:
             channel = channel.parent
@@ -144,7 +144,7 @@ class Recorder:
             if isinstance(channel, Log) and self._records.of(closed_groups.GROUP, channel.name):
                 closed_groups.remember(self._records, channel, self._graph.new_number())
             self._records.drop(channel.name)
-            for source in channel.sources if isinstance(channel, Derived) else ():
+            for source in channel.inputs:
                 self._records.delete(SUBSCRIBER, source.name, channel.name)
 
     def checkpoint(self, channel: Derived, taken: Checkpoint | None = None) -> None:
@@ -348,6 +348,7 @@ def reserved_streams(records: DirectoryRecords) -> int:
 def _declaration(channel: Channel) -> Declaration:
     if isinstance(channel, Root):
         return Declaration(channel.type, tuple(channel.versions), channel.routing, channel.order)
+    settings = channel.settings
     derivation = Derivation(
         tuple(each.name for each in channel.sources),
         channel.at,
@@ -357,14 +358,14 @@ def _declaration(channel: Channel) -> Declaration:
         channel.placement.instead,
         next((each.engine for each in channel.stages.values()), "python"),
         isinstance(channel.parent, Junction),
-        channel.spec if isinstance(channel, Log) else None,
-        channel.number if isinstance(channel, Log) else 0,
+        settings.log,
+        settings.number,
         channel.definition.gated,
         channel.placement.returning,
         channel.stopped,
         replay=channel.definition.replay,
-        sink=channel.spec if isinstance(channel, Sink) else None,
-        part=channel.part if isinstance(channel, Partitioned) else None,
+        sink=settings.sink,
+        part=settings.part,
         right=channel.definition.right,
         generation=channel.stay.generation,
         behind=channel.stay.behind,

@@ -18,7 +18,7 @@ from activebroker.core.errors import Cause
 from activebroker.core.timeouts import CHANNEL_DRAIN_TIMEOUT, ORDER_TIMEOUT, REPORT_TIMEOUT
 from activebroker.directory.pushdown.pushdown import Pushdown
 from activebroker.directory.requests.context import DirectoryContext
-from activebroker.directory.requests.hops import lineage
+from activebroker.directory.requests.hops import lineage, roots_above
 from activebroker.directory.requests.pipeline_steps import owners
 from activebroker.directory.requests.steps import Attempt, Calls, Change
 from activebroker.directory.streams import gaps
@@ -96,7 +96,7 @@ def report_cut_off(
             if (yield from _has_more(pushdown, branch, context.now + CHANNEL_DRAIN_TIMEOUT)):
                 gaps.report(context, branch, Cause.PARENT_CLOSED)
                 continue
-            for root in _roots(branch):
+            for root in roots_above(branch):
                 reached = yield from _published(context, root.outlets.values(), ORDER_TIMEOUT)
                 root.cut_off[branch] = reached
 
@@ -106,7 +106,7 @@ def report_later_events(
 ) -> Change[None]:
     """Report a gap in each ended join for which a supplier upstream of `channel` has published
     since that end. With `supplier`, only that one is asked."""
-    for root in _roots(channel):
+    for root in roots_above(channel):
         for branch in list(root.cut_off):
             join = branch.whole
             if branch.parent.closed or context.graph.channels.get(join.name) is not join:
@@ -118,7 +118,7 @@ def report_later_events(
         for branch, then in list(root.cut_off.items()):
             if any(at[1] and at > then.get(name, NOWHERE) for name, at in now.items()):
                 gaps.report(context, branch, Cause.PARENT_CLOSED)
-                for origin in _roots(branch):
+                for origin in roots_above(branch):
                     origin.cut_off.pop(branch, None)
 
 
@@ -126,10 +126,6 @@ def update_gaps(context: DirectoryContext, name: str) -> Change[None]:
     """Bring the gaps of a closed channel up to date."""
     if isinstance(channel := context.graph.channels.get(name), Derived) and channel.closed:
         yield from report_later_events(context, channel)
-
-
-def _roots(channel: Channel) -> list[Root]:
-    return [each for each in lineage(channel) if isinstance(each, Root)]
 
 
 def _published(

@@ -369,8 +369,7 @@ def _suffices(sent: Projection, channel: Derived, supplier: str) -> bool:
 
 
 def _is_below_log(channel: Channel) -> bool:
-    sources = channel.sources if isinstance(channel, Derived) else ()
-    return any(source.keeps_history or _is_below_log(source) for source in sources)
+    return any(source.keeps_history or _is_below_log(source) for source in channel.inputs)
 
 
 def devices_away(context: DirectoryContext, channel: Channel) -> set[str]:

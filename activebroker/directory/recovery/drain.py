@@ -11,7 +11,7 @@ from activebroker.directory.requests.steps import Attempt, Calls, Change
 from activebroker.directory.topology.channels import Channel, Derived, PlacedInlet
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.output_progress import unrepeated
-from activebroker.directory.topology.roles import JoinBranch, Sink
+from activebroker.directory.topology.roles import JoinBranch
 from activebroker.directory.topology.streams import suppliers_of
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.protocol.messages import CallBody
@@ -53,7 +53,7 @@ def feeders(context: DirectoryContext, top: Channel) -> list[Derived]:
         for each in closing
         if isinstance(each, Derived) and isinstance(each.parent, Derived)
         if each.parent not in closing
-        if each.inlets or any(isinstance(below, Sink) for below in graph.subtree(each))
+        if each.inlets or graph.sinks_from(each)
     ]
 
 

@@ -49,7 +49,7 @@ from activebroker.directory.topology.parts import (
 )
 from activebroker.directory.topology.pools import pool_with
 from activebroker.directory.topology.recovery_records import Places, Refusals
-from activebroker.directory.topology.roles import Log, Partitioned
+from activebroker.directory.topology.roles import Log, Partitioned, is_store_log
 from activebroker.directory.topology.stage_specs import stage_spec, with_holders
 from activebroker.directory.wiring.wiring import Wiring, whole_checkpoint
 from activebroker.pickling.imports import has_imports
@@ -251,7 +251,7 @@ class Restart:
         """Update the topology and its records for a filter that has restarted at `node`."""
         channel.left.clear()
         channel.placement.returning, channel.recovery.fence.lost = False, ()
-        if isinstance(channel, Log) and channel.spec.in_store:
+        if is_store_log(channel):
             channel.home = node
             self._graph.relocate(channel, node)
         elif not channel.beside and not channel.pinned:

@@ -22,7 +22,6 @@ from activebroker.directory.requests.hops import lineage
 from activebroker.directory.streams import gaps
 from activebroker.directory.topology.channels import Derived, Root
 from activebroker.directory.topology.output_progress import first_unsaved
-from activebroker.directory.topology.roles import Keeper
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.requests import OpenSupplier
 from activebroker.protocol.specs import Offset
@@ -107,8 +106,8 @@ def _old_stream(body: OpenSupplier) -> int:
 
 
 def _has_new_keys(context: DirectoryContext, reader: Derived, since: float) -> bool:
-    keepers = (context.graph.channels.get(table) for table, _ in reader.interest.keys)
-    times = (each.keys_grew if isinstance(each, Keeper) else math.inf for each in keepers)
+    keepers = (context.graph.keeper(table) for table, _ in reader.interest.keys)
+    times = (math.inf if each is None else each.keys_grew for each in keepers)
     return max(times, default=math.inf) >= since
 
 

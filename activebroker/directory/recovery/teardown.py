@@ -50,7 +50,7 @@ from activebroker.directory.topology.output_progress import bequeath
 from activebroker.directory.topology.parts import SUPPLIER, PlacedStage
 from activebroker.directory.topology.recovery import Halted
 from activebroker.directory.topology.recovery_records import NoCheckpoint, Places
-from activebroker.directory.topology.roles import Log, Partitioned
+from activebroker.directory.topology.roles import Log, Partitioned, is_store_log
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.protocol.messages import StateRefused
 from activebroker.protocol.orders import (
@@ -119,8 +119,7 @@ class Teardown:
         if isinstance(top, Log):
             yield from self._wiring.tidy(log_notices([top], closed=True))
         if isinstance(top, Derived) and (at := top.awaited_broker) and top.recovery.is_waiting:
-            what = "log" if isinstance(top, Log) else "sink"
-            away = f"The {what} {top.name!r} was closed while its broker {at!r} was away."
+            away = f"The {top.noun} {top.name!r} was closed while its broker {at!r} was away."
             yield from self.abandon(top, away, Cause.CLOSED)
             return
         if isinstance(top, Derived) and self._context.lacks_actors(top) and top.recovery.is_waiting:
@@ -143,7 +142,7 @@ class Teardown:
             )
             yield from drain(self._context, self._wiring, tops)
             # A new log at the same URL would fence one that has yet to write its last events.
-            logs = (e for e in self._graph.subtree(*tops) if isinstance(e, Log) and e.spec.in_store)
+            logs = (e for e in self._graph.subtree(*tops) if is_store_log(e))
             if ends := [(node, AwaitStageEnd(id)) for each in logs for node, id in each.places]:
                 yield from Attempt[object](self._wiring.to_members(ends), LOG_LOCK_TIMEOUT)
             yield from self.discard(tops)
@@ -240,7 +239,7 @@ class Teardown:
                     self._stopped(made, made.stages[outlet_id])
                 elif stopped and isinstance(made, Relay):
                     self._relay_stopped(made)
-            if not isinstance(made, Relay) and made.left.pop(outlet_id, None) is not None:
+            if made.left.pop(outlet_id, None) is not None:
                 self._checkpoints.accept(made.name)
                 if made is made.root:
                     self._checkpoints.suppliers_left(made)
@@ -456,7 +455,7 @@ class Teardown:
                 remedy = "Its state is kept: upgrade the filter, or close the channel."
                 yield from self._shelve(channel, f"{lost}, and {why}. {remedy}", why.cause)
                 return
-            if isinstance(channel, Log) and channel.spec.in_store and not channel.closed:
+            if is_store_log(channel) and not channel.closed:
                 # If it ended, new suppliers would be acknowledged without the store.
                 remedy = "Close the log, and call channel.log(...) again."
                 yield from self._shelve(channel, f"{lost}, and {why}. {remedy}", why.cause)

@@ -20,7 +20,7 @@ from activebroker.directory.records.format import Expectation
 from activebroker.directory.records.recorder import Recorder, reserved_streams
 from activebroker.directory.records.records import DirectoryRecords
 from activebroker.directory.requests.rosters import Rosters
-from activebroker.directory.topology.channels import Derived, Made, Relay
+from activebroker.directory.topology.channels import Derived, Made
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.parts import PlacedOutlet
 from activebroker.directory.topology.pools import Pool, pool_with
@@ -149,8 +149,7 @@ class DirectoryContext:
     def outlet(self, id: int) -> PlacedOutlet | None:
         """The outlet with this id, also if it has left its channel."""
         for source in self.graph.with_outlet(id):
-            left = None if isinstance(source, Relay) else source.left.get(id)
-            if (found := source.outlets.get(id) or left) is not None:
+            if (found := source.outlets.get(id) or source.left.get(id)) is not None:
                 return found
         return None
 

@@ -9,7 +9,7 @@ from activebroker.core.timeouts import ORDER_TIMEOUT, SUPPLIER_RETURN_TIMEOUT
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.move_plan import PlannedMove
 from activebroker.directory.requests.steps import Attempt, Calls, Change
-from activebroker.directory.topology.channels import Channel, Derived, Junction, Made, Relay
+from activebroker.directory.topology.channels import Channel, Derived, Junction, Made, Relay, Root
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.recovery import Connecting
 from activebroker.protocol.orders import AwaitBacklog, ReleaseInlet, ReportSent
@@ -36,7 +36,7 @@ def pass_hops(
     def is_steady(made: Made) -> bool:
         """Whether a hop is not moving, restarting or draining a closed parent. An offload at its
         parent counts too, since the new relay is not a hop until the offload ends."""
-        if isinstance(made, Derived) and made.closing_parents:
+        if made.closing_parents:
             return False
         moving = [each.channel for each in moves()]
         offloaded = [each.parent for each in moving if isinstance(each, Relay)]
@@ -84,8 +84,13 @@ def lineage(channel: Channel, without: Collection[Channel] = ()) -> list[Channel
     """A channel and all that feed it, in the order in which events pass them."""
     if channel in without:
         return []
-    sources = channel.sources if isinstance(channel, Derived) else ()
-    return [*{above: None for source in sources for above in lineage(source, without)}, channel]
+    above = (each for source in channel.inputs for each in lineage(source, without))
+    return [*dict.fromkeys(above), channel]
+
+
+def roots_above(channel: Channel) -> list[Root]:
+    """The roots in a channel's `lineage`, also those that feed it through a log."""
+    return [each for each in lineage(channel) if isinstance(each, Root)]
 
 
 def restarts(made: Made) -> bool:

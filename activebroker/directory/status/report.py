@@ -29,7 +29,7 @@ from activebroker.directory.topology.dead_letter_ledger import TALLY
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.parts import SUPPLIER
 from activebroker.directory.topology.pools import pool_with
-from activebroker.directory.topology.roles import Partitioned, Sink
+from activebroker.directory.topology.roles import Sink
 from activebroker.directory.topology.spools import holders
 from activebroker.directory.topology.tree_shapes import Branch
 from activebroker.matching import EVERYTHING
@@ -258,7 +258,7 @@ def _channel(context: DirectoryContext, channel: Channel) -> ChannelStatus:
         parent=next((each.name for each in channel.sources), None),
         branches=[each.name for each in channel.branches],
         description=(channel.envelope.source or "") if channel.own_stream else "",
-        role=channel.part.role if isinstance(channel, Partitioned) else "",
+        role="" if (part := channel.settings.part) is None else part.role,
         at=channel.at,
         asked=channel.placement.asked,
         instead=loans.explained(channel),

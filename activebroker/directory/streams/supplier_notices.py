@@ -38,8 +38,7 @@ def upstream(channel: Channel) -> list[Root]:
 
 def retaining_path(channel: Channel) -> list[Channel]:
     """The channels above a filter whose outlets wait for its acknowledgements."""
-    sources = channel.sources if isinstance(channel, Derived) else ()
-    waiting = (each for each in sources if not each.keeps_history)
+    waiting = (each for each in channel.inputs if not each.keeps_history)
     return list(dict.fromkeys(above for e in waiting for above in (e, *retaining_path(e))))
 
 

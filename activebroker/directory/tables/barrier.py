@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from activebroker.directory.event_time.idleness import Inquiry
-from activebroker.directory.requests.hops import lineage, pass_hops
+from activebroker.directory.requests.hops import lineage, pass_hops, roots_above
 from activebroker.directory.requests.move_plan import PlannedMove
 from activebroker.directory.requests.steps import Change
 from activebroker.directory.topology.channels import Channel, Made, Root
@@ -61,5 +61,5 @@ class Barrier:
 
 def is_supplied(keeper: Keeper) -> bool:
     """Whether a table has, or has had, a supplier or a source."""
-    roots = (channel for channel in lineage(keeper) if isinstance(channel, Root))
+    roots = roots_above(keeper)
     return any(root.outlets or root.former or root.sources for root in roots)

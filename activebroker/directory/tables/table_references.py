@@ -23,8 +23,7 @@ def table_named(
 ) -> Keeper:
     """Return the keeper of a table that can be read; with `or_final`, also of a closed one that has
     its last rows. Raises UnknownChannel, Closed, and AccessDenied for an invited `member`."""
-    keeper = context.graph.channels.get(name)
-    if not isinstance(keeper, Keeper):
+    if (keeper := context.graph.keeper(name)) is None:
         raise UnknownChannel(
             f"There is no table {name!r} in this fabric: make it with channel.table().",
             channel=name,

@@ -25,12 +25,12 @@ from activebroker.directory.durability.resumption import Resumption
 from activebroker.directory.event_time.idleness import Inquiry
 from activebroker.directory.recovery import stretches
 from activebroker.directory.requests.context import DirectoryContext, Done
-from activebroker.directory.requests.hops import lineage
+from activebroker.directory.requests.hops import lineage, roots_above
 from activebroker.directory.requests.request_queue import RequestQueue
 from activebroker.directory.tables.barrier import Barrier, is_supplied
 from activebroker.directory.tables.key_pushdown import KeyPushdown
 from activebroker.directory.tables.table_references import may_read, table_named
-from activebroker.directory.topology.channels import Channel, Derived, Root
+from activebroker.directory.topology.channels import Channel, Derived
 from activebroker.directory.topology.roles import Keeper
 from activebroker.directory.topology.streams import announced_to
 from activebroker.protocol.specs import Member
@@ -194,7 +194,7 @@ class Tables:
         """Say which suppliers may still come back with rows for a table; empty if none may."""
         if self._resumption.expects_suppliers(keeper):
             return "its suppliers may be on their way back after the restart"
-        roots = (channel for channel in lineage(keeper) if isinstance(channel, Root))
+        roots = roots_above(keeper)
         for source in (self._sources.all[name] for root in roots for name in root.sources):
             if self._context.now < source.away_since + SUPPLIER_RETURN_TIMEOUT:
                 return f"the program that runs source {source.name!r} is gone, and may come back"

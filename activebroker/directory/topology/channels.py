@@ -20,6 +20,7 @@ from activebroker.directory.topology.derivation import (
     Next,
     Orphaned,
     Placement,
+    RoleSettings,
     RoleTraits,
     Staged,
     TableReads,
@@ -117,7 +118,7 @@ class PlacedInlet:
     @property
     def unfed(self) -> bool:
         """Whether the inlet belongs to a filter that gets no flow yet."""
-        return isinstance(self.makes, Derived) and self.makes.unfed
+        return self.makes is not None and self.makes.unfed
 
     @property
     def relays(self) -> bool:
@@ -165,6 +166,17 @@ class _Channel(RoleTraits):
     def is_listed(self) -> bool:
         """Whether the status lists it as a channel."""
         return True
+
+    @property
+    def inputs(self) -> Sequence[Channel]:
+        """The channels whose outlets feed it: none for a root, a step's `sources` otherwise."""
+        return ()
+
+    @property
+    def history_at(self) -> str:
+        """The broker that serves the channel's stored events; empty unless it is a log. For a
+        filter that reads those, the place "supplier" means this broker."""
+        return ""
 
     @property
     def types(self) -> tuple[TypeDescription, ...]:
@@ -343,6 +355,7 @@ class Derived(_Channel, Staged):
     """
 
     supplier: ClassVar[None] = None  # its outlets are not one supplier's
+    noun: ClassVar[str] = "filter"  # what messages call it
     harmless: ClassVar[bool] = False  # its stages run no code of users, and so cause no deaths
     hidden: ClassVar[str] = ""  # what it is, if only the next step of its plan takes its events
     needs_all: ClassVar[str] = ""  # why its input does not depend on what subscribers want
@@ -388,6 +401,11 @@ class Derived(_Channel, Staged):
         return self.definition.owner
 
     @property
+    def author(self) -> str:
+        """The invited member whose code the step runs; empty for a holder of the key."""
+        return self.envelope.author
+
+    @property
     def public(self) -> Channel:
         """The channel by which users know the step."""
         return self.whole if self.hidden else self
@@ -395,6 +413,15 @@ class Derived(_Channel, Staged):
     @property
     def is_listed(self) -> bool:
         return self.public is self and not self.hidden
+
+    def adopt(self, node: str, lease: float | None) -> bool:
+        """Let a process that derives the step again hold it. Returns whether it may: a step with a
+        lease is only for the successor of its owner."""
+        if self.orphaned and self.owner == node:  # an earlier process of its name derived it
+            for step in self.steps:
+                step.orphaned, step.definition.lease = None, lease
+            return True
+        return self.definition.lease is None and lease is None
 
     def disown(self, node: str) -> None:
         """Note that a process has left. A step that programs share passes to another of them."""
@@ -406,6 +433,11 @@ class Derived(_Channel, Staged):
     def input_right(self) -> str:
         """The right that the flows into its filter carry."""
         return self.definition.right and self.parent.restricts(self.definition.right)
+
+    @property
+    def is_guarded(self) -> bool:
+        """Whether its stage gets all rows, and enforces the right of its member."""
+        return False
 
     def take(self, envelope: Envelope) -> None:
         """Complete the pending change by adopting `envelope`. The checkpoint, if any, must be of
@@ -481,9 +513,19 @@ class Derived(_Channel, Staged):
         return ()
 
     @property
+    def levels(self) -> list[list[Derived]]:
+        """The steps that have its filter's code, upstream first. Those of one level do not feed
+        each other."""
+        return [[self]]
+
+    @property
     def sources(self) -> Sequence[Channel]:
         """The channels whose outlets feed its filter: its parent, or its branches."""
         return self.branches or (self.parent,)
+
+    @property
+    def inputs(self) -> Sequence[Channel]:
+        return self.sources
 
     @property
     def is_union(self) -> bool:
@@ -696,6 +738,14 @@ class Derived(_Channel, Staged):
     def role(self) -> Role:
         return FilterRole()
 
+    @property
+    def settings(self) -> RoleSettings:
+        return RoleSettings()
+
+    def restore(self, number: int) -> None:
+        """Rebuild what the role keeps, after a restart of the fabric has restored the step's place
+        and checkpoint. `number` is the one in its stored `settings`."""
+
 
 Channel = Root | Derived
 
@@ -712,6 +762,12 @@ class Relay(Staged):
     repeats_input: ClassVar[bool] = True
     input_right: ClassVar[str] = ""
     harmless: ClassVar[bool] = True
+    author: ClassVar[str] = ""
+    unfed: ClassVar[bool] = False
+    is_guarded: ClassVar[bool] = False
+    cuts_batches: ClassVar[bool] = False
+    has_siblings: ClassVar[bool] = False
+    closing_parents: ClassVar[tuple[str, ...]] = ()
     name: str
     parent: Root  # the supplier's channel
     supplier: str
@@ -743,6 +799,11 @@ class Relay(Staged):
     @property
     def owner(self) -> str:
         return self.own.node
+
+    @property
+    def left(self) -> dict[int, PlacedOutlet]:
+        """Its outlets that have ended and still retain events: a relay keeps none."""
+        return {}
 
     @property
     def root(self) -> Root:

@@ -8,8 +8,9 @@ from typing import ClassVar
 from activebroker.directory.topology.parts import PlacedStage
 from activebroker.directory.topology.recovery import Recovery
 from activebroker.directory.topology.recovery_records import NoCheckpoint
-from activebroker.protocol.specs import Checkpoint, Offsets, Replay
+from activebroker.protocol.specs import Checkpoint, ConnectorSpec, LogSpec, Offsets, Replay
 from activebroker.protocol.tables import Stretch
+from activebroker.runners.partitioned.part import Part
 from activebroker.runners.partitioned.shard import Shard
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from derivation.protocol import State
@@ -30,6 +31,16 @@ class Definition:
     shard: Shard | None = None  # if it is one of a divided step; a revision may change its tracking
     gathers: bool = False  # it is the union of such a step's shards, or a branch of that
     is_unread: bool = False  # such a branch gets no events until the union has a consumer
+
+
+@dataclass(frozen=True, slots=True)
+class RoleSettings:
+    """What a role adds to the `Definition` of its step, for records and reports."""
+
+    log: LogSpec | None = None
+    number: int = 0  # of that log
+    sink: ConnectorSpec | None = None
+    part: Part | None = None
 
 
 @dataclass(slots=True)

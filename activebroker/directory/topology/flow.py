@@ -8,7 +8,7 @@ from functools import reduce
 from activebroker.core.names import member_of
 from activebroker.directory.topology.channels import Channel, Derived, PlacedInlet, Relay
 from activebroker.directory.topology.parts import SUPPLIER, PlacedOutlet
-from activebroker.directory.topology.roles import Keeper, Partitioner
+from activebroker.directory.topology.roles import Partitioner
 from activebroker.protocol.history import SpoolAnswer
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offsets, Since, later, of_suppliers
 from activebroker.runners.partitioned.shard import Shard
@@ -32,9 +32,8 @@ class PlacedFlow:
     def member(self) -> str:
         """The invited member whose subscription or filter the flow feeds; empty for a holder of the
         key."""
-        if (made := self.inlet.makes) is None:
-            return member_of(self.inlet.node)
-        return "" if isinstance(made, Relay) else made.envelope.author
+        made = self.inlet.makes
+        return member_of(self.inlet.node) if made is None else made.author
 
     @property
     def start(self) -> Since | None:
@@ -63,7 +62,7 @@ class PlacedFlow:
         """Return the description of the flow that is sent to its nodes; see `FlowSpec`."""
         before = self.channel.root.absent.get(self.outlet.supplier or "", ())
         made = self.inlet.makes
-        guarded = isinstance(made, Keeper) and made.is_guarded and not member_of(self.inlet.node)
+        guarded = made is not None and made.is_guarded and not member_of(self.inlet.node)
         return FlowSpec(
             self.id,
             self.outlet.id,
@@ -87,14 +86,14 @@ class PlacedFlow:
             rejoins=self.inlet.has_resumed,
             member=self.member,
             aligns=isinstance(made, Derived) and bool(made.envelope.alignment),
-            cuts=isinstance(made, Derived) and made.cuts_batches,
+            cuts=made is not None and made.cuts_batches,
             partitions=isinstance(made, Partitioner),
             root=self.channel.root.name,
             thins_after=_watermarks_begin(self.channel, self.inlet, self.outlet.supplier),
             shard=_selected_for(made) if isinstance(made, Derived) else None,
             rereads=self.rereads,
             elastic=self.outlet.source and self.inlet.recovers and _belongs_at_readers(made),
-            siblings=isinstance(self.channel, Derived) and self.channel.has_siblings,
+            siblings=self.channel.has_siblings,
             at_suppliers=isinstance(self.channel, Derived) and _is_at_suppliers(self.channel),
         )
 

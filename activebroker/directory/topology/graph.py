@@ -106,6 +106,18 @@ class Graph:
         """The keepers of lookup tables, including closed ones."""
         return [each for each in self.channels.under(_KEEPS) if isinstance(each, Keeper)]
 
+    def keeper(self, name: str) -> Keeper | None:
+        """The keeper of the table of this name, also if it is closed."""
+        return known if isinstance(known := self.channels.get(name), Keeper) else None
+
+    def logs_of(self, channel: Channel) -> list[Log]:
+        """The logs of a channel, with those that were closed and are still remembered."""
+        return [each for each in self.children(channel) if isinstance(each, Log)]
+
+    def sinks_from(self, *tops: Channel) -> list[Sink]:
+        """The sinks in the `subtree` of these channels, including closed ones."""
+        return [each for each in self.subtree(*tops) if isinstance(each, Sink)]
+
     def readers(self, table: str, or_closed: bool = False) -> list[Derived]:
         """The steps whose filters refer to a table."""
         found = (each for each in self.channels.under(_READS) if table in _tables(each))

@@ -73,33 +73,29 @@ def found_again(
             info = structs.replace(info, partial=half)
         return structs.replace(info, later=later, needs_code=needs_code, warning=warning)
 
-    if body.log is not None or isinstance(known, Log):
-        same = isinstance(known, Log) and is_same_log(known, body)
-        if body.again and isinstance(known, Log) and body.log and not body.log.in_store:
-            same |= known.spec.in_store and known.info.parent == body.channel  # it has moved since
-        later: tuple[Version, ...] | None = () if same else None
-    elif body.sink is not None or isinstance(known, Sink):
+    later: tuple[Version, ...] | None
+    if isinstance(known, Log):
+        later = () if is_same_log(known, body) or _has_moved_to_store(known, body) else None
+    elif body.log is not None:
+        return None
+    elif isinstance(known, Sink):
         later = () if _same_sink(known, body) else None
         if later is not None and not known.orphaned and known.owner == body.node:
             return answer(later)
+    elif body.sink is not None:
+        return None
     else:
         later = _later(known, body)
         if not (later or isinstance(known, Keeper)) and _needs_code(known, body, is_parked):
             return answer((), needs_code=True)
-    if later is None:
-        return None
-    if isinstance(known, Keeper):  # programs share a table
-        known.holders[body.node] = None
-        if known.orphaned:
-            known.orphaned, known.definition.owner = None, body.node
-        if body.lease is None:
-            known.definition.lease = None
-    elif known.orphaned and known.owner == body.node:  # an earlier process of its name derived it
-        for step in known.steps:
-            step.orphaned, step.definition.lease = None, body.lease
-    elif known.definition.lease is not None or body.lease is not None:
-        return None
-    return answer(later)
+    return answer(later) if later is not None and known.adopt(body.node, body.lease) else None
+
+
+def _has_moved_to_store(known: Log, body: Derive) -> bool:
+    """Whether a repeated request is for a log on a disk that has since moved to an object store."""
+    if not body.again or body.log is None or body.log.in_store:
+        return False
+    return known.spec.in_store and known.info.parent == body.channel
 
 
 def is_same_log(known: Log, body: Derive) -> bool:
@@ -245,9 +241,9 @@ def check_sink(graph: Graph, parent: Channel, body: Derive) -> None:
         raise NameTaken(f"A source {body.name!r} exists already: choose another name.")
     if body.sink is None or not isinstance(parent, Derived) or parent.definition.lease is None:
         return
-    for sink in graph.below(parent.root):
+    for sink in graph.sinks_from(parent.root):
         old = sink.parent
-        if sink.closed or not isinstance(sink, Sink) or sink.spec.url != body.sink.url:
+        if sink.closed or sink.spec.url != body.sink.url:
             continue
         if (
             old is parent
@@ -264,8 +260,8 @@ def check_sink(graph: Graph, parent: Channel, body: Derive) -> None:
             )
 
 
-def _same_sink(known: Derived, body: Derive) -> bool:
-    if not isinstance(known, Sink) or body.sink is None:
+def _same_sink(known: Sink, body: Derive) -> bool:
+    if body.sink is None:
         return False
     same_kind = (known.placement.asked == CONSUMER) == (body.at == CONSUMER)
     return same_kind and (known.info.parent, known.spec.url) == (body.channel, body.sink.url)

@@ -2,7 +2,8 @@
 
 All are placed, moved, recovered and stored as a filter is. Each class says how it differs, by
 overriding what `Derived` and `RoleTraits` define and explain. Prefer asking those to testing for a
-class, unless you need the fields of that role.
+class, unless you need the fields of that role. `Graph` finds the steps of a role, with their type:
+see `keeper`, `logs_of` and `sinks_from`.
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import TypeGuard
 
 from msgspec.structs import fields, replace
 
 from activebroker.core.errors import AccessDenied, PayloadRefused
-from activebroker.directory.topology.channels import Channel, Derived
+from activebroker.directory.topology.channels import Channel, Derived, Relay
+from activebroker.directory.topology.derivation import RoleSettings
 from activebroker.directory.topology.parts import PlacedStage
 from activebroker.filters.tables.store import TableHead, head_of
 from activebroker.matching import EVERYTHING, Interest, union
@@ -72,7 +75,7 @@ class Log(Derived):
 
     harmless = stores_input = is_consumer = keeps_history = inherits_access = True
     has_filter = repeats_input = False  # it continues from its storage
-    engine = LOG
+    engine, noun = LOG, "log"
     needs_all = "a log keeps all events"
     spec: LogSpec
     home: str  # the broker that writes it, or was the last to
@@ -89,6 +92,10 @@ class Log(Derived):
 
     @property
     def awaited_broker(self) -> str:
+        return self.home
+
+    @property
+    def history_at(self) -> str:
         return self.home
 
     @property
@@ -113,6 +120,19 @@ class Log(Derived):
             return LogRole(self.successor, continues=self.spec.path)
         return LogRole(self.spec, self.is_new or self.is_moving, exists=not self.is_new)
 
+    @property
+    def settings(self) -> RoleSettings:
+        return RoleSettings(log=self.spec, number=self.number)
+
+    def restore(self, number: int) -> None:
+        self.number, self.home = number, self.pinned or self.at
+
+
+def is_store_log(step: Channel | Relay | None) -> TypeGuard[Log]:
+    """Whether this is a log in an object store, which any broker can write. That is no class of its
+    own, because a log on a disk can be handed over to a store."""
+    return isinstance(step, Log) and step.spec.in_store
+
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Sink(Derived):
@@ -120,7 +140,7 @@ class Sink(Derived):
 
     harmless = stores_input = is_consumer = marks_progress = True
     has_filter = has_events = False
-    engine = SINK
+    engine, noun = SINK, "sink"
     needs_all = "a sink writes all events"
     spec: ConnectorSpec
     is_new: bool = False  # it is being added
@@ -150,6 +170,10 @@ class Sink(Derived):
     def role(self) -> Role:
         return SinkRole(self.spec, self.is_new)
 
+    @property
+    def settings(self) -> RoleSettings:
+        return RoleSettings(sink=self.spec)
+
 
 @dataclass(slots=True, eq=False)
 class ParentProxy(Derived):
@@ -171,6 +195,7 @@ class ParentProxy(Derived):
 class Sequencer(ParentProxy):
     """Puts the events of its parent in causal order."""
 
+    noun = "sequencer"
     inherits_access = True
     needs_all = "a sequencer puts all events in order"
 
@@ -178,10 +203,15 @@ class Sequencer(ParentProxy):
     def role(self) -> Role:
         return SequencerRole()
 
+    def restore(self, number: int) -> None:
+        self.root.sequencer = self
+
 
 @dataclass(slots=True, eq=False)
 class FanOut(ParentProxy):
     """Serves subscriptions from one flow of each supplier; see `channels/fan_outs.py`."""
+
+    noun = "fan-out"
 
 
 @dataclass(slots=True, eq=False)
@@ -209,12 +239,20 @@ class Keeper(Derived):
 
     @property
     def is_guarded(self) -> bool:
-        """Whether its stage gets all rows, and enforces the right of its member."""
         return bool(self.input_right) and not self.unguarded
 
     @property
     def info(self) -> ChannelInfo:
         return replace(super(Keeper, self).info, unguarded=self.unguarded)
+
+    def adopt(self, node: str, lease: float | None) -> bool:
+        """Add a holder. Programs share a table, so each may hold it."""
+        self.holders[node] = None
+        if self.orphaned:
+            self.orphaned, self.definition.owner = None, node
+        if lease is None:
+            self.definition.lease = None
+        return True
 
     def disown(self, node: str) -> None:
         self.holders.pop(node, None)
@@ -235,6 +273,10 @@ class Keeper(Derived):
     def blocks(self) -> list[str]:
         runs = [] if self.head.runs is None else self.head.runs.names
         return [name for name, _ in self.head.blocks] + runs
+
+    def restore(self, number: int) -> None:
+        if self.checkpoint is not None:
+            self.publish(self.checkpoint)
 
     def publish(self, checkpoint: Checkpoint) -> None:
         """Make the rows of a stored checkpoint visible to readers, or mark the table as broken."""
@@ -307,6 +349,10 @@ class Partitioned(Derived):
     @property
     def role(self) -> Role:
         return PartRole(self.part)
+
+    @property
+    def settings(self) -> RoleSettings:
+        return RoleSettings(part=self.part)
 
 
 @dataclass(slots=True, eq=False)
@@ -398,6 +444,10 @@ class Merger(Partitioned):
     @property
     def key_groups(self) -> Sequence[Derived]:
         return self.branches
+
+    @property
+    def levels(self) -> list[list[Derived]]:
+        return [[self.entry], [*self.key_groups], [self]]
 
     @property
     def entry(self) -> Derived:
