@@ -1,6 +1,7 @@
 """Channels in the topology: those with suppliers, and those that a filter derives from another.
 
-Inlets, channels and relays refer to each other, and so share a module.
+Inlets, channels and relays refer to each other, and so share a module. Their parts that refer to no
+other channel are in `supplier_records.py`, `step_streams.py` and `step_placement.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
 from activebroker.core.errors import Cause
-from activebroker.core.limits import MAX_FORMER_MEMBERS
 from activebroker.directory.topology.dead_letter_ledger import Remains
 from activebroker.directory.topology.derivation import (
     Definition,
@@ -26,16 +26,15 @@ from activebroker.directory.topology.derivation import (
     TableReads,
 )
 from activebroker.directory.topology.parts import (
-    CONSUMER,
-    SPARK,
     SUPPLIER,
     PlacedOutlet,
     Position,
 )
 from activebroker.directory.topology.recovery import Recovery
-from activebroker.directory.topology.recovery_records import NoCheckpoint
 from activebroker.directory.topology.routes import Routes
 from activebroker.directory.topology.shared_objects import Home
+from activebroker.directory.topology.step_placement import StepPlacement
+from activebroker.directory.topology.supplier_records import SupplierRecords
 from activebroker.events import TypeDescription
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.chunk import COUNTED
@@ -56,8 +55,6 @@ from activebroker.protocol.specs import (
     Ordering,
     Since,
 )
-from activebroker.runners.parents import branch_prefix
-from activebroker.runners.partitioned.shard import Shard
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 
 
@@ -210,41 +207,13 @@ class _Channel(RoleTraits):
 
 
 @dataclass(slots=True, eq=False)
-class Root(_Channel):
+class Root(SupplierRecords, _Channel):
     """A channel with suppliers; each has an outlet in its own process."""
 
     recovers: ClassVar[bool] = False
     repeats_output: ClassVar[bool] = False
     has_siblings: ClassVar[bool] = False
 
-    # By supplier whose process was lost: the subscribers, here and below, for which it had selected
-    # events. Each comes with the offset after which the selection was for it.
-    absent: dict[str, dict[str, Offset]] = field(default_factory=dict)
-    # The subscribers, here and below, when the fabric restarted: each with the era in which it had
-    # come, and where it began. A supplier that has been away since an earlier era never served it.
-    before_restart: dict[str, tuple[int, Offsets]] = field(default_factory=dict)
-    restore_era: int = 0  # of the first start after a restore: lower streams are from before it
-    # By supplier that has continued a stream or opened a spool, the last era in which it did; the
-    # latest is last. Under "", that of all who are forgotten.
-    returned: dict[str, int] = field(default_factory=dict)
-    # Of those that have come back: up to here they may publish such events again.
-    repeated: Offsets = field(default_factory=dict)
-    # By supplier that has ended, its node: filters there may still have its last events.
-    former: dict[str, str] = field(default_factory=dict)
-    # Those of them whose results may be under way; True while their process is asked about that.
-    undelivered: dict[str, bool] = field(default_factory=dict)
-    complete: dict[str, None] = field(default_factory=dict)  # those of them whose streams ended
-    # By supplier that has ended, the directory's number then and its stream; the latest is last.
-    # Under "", the number of those that are forgotten. Without that entry, none is stored.
-    ends: dict[str, tuple[int, int]] = field(default_factory=dict)
-    # Where those streams end, while `ends` is not stored; see `streams/stream_records.py`.
-    lengths: dict[str, tuple[int, int, bool]] = field(default_factory=dict)
-    # By supplier: its last stream, and the most events that any of its streams has had.
-    longest: dict[str, tuple[int, int]] = field(default_factory=dict)
-    # See `streams/ended_streams.py`: the next round, the pause before it, and the last batch.
-    forgets_at: float = math.inf
-    forgets_after: float = 0.0
-    forgot_at: float = -math.inf
     # By name, whether each may have unread input; see `directory/connectors/sources.py`.
     sources: dict[str, bool] = field(default_factory=dict)
     is_divided: bool = False  # it has had a source with several readers, since the fabric started
@@ -288,21 +257,10 @@ class Root(_Channel):
         for served in self.absent.values():
             served.pop(name, None)
 
-    def remember(self, supplier: str, node: str) -> None:
-        """Record the node at which a supplier has ended. The oldest entry is dropped at the
-        limit."""
-        self.former.pop(supplier, None)
-        self.complete.pop(supplier, None)
-        self.former[supplier], self.undelivered[supplier] = node, False
-        if len(self.former) > MAX_FORMER_MEMBERS:
-            del self.former[oldest := next(iter(self.former))]
-            self.complete.pop(oldest, None)
-            self.undelivered.pop(oldest, None)
-
     def offsets_at(self, node: str, offsets: Offsets) -> Offsets:
         """Return the part of `offsets` that concerns the channel's outlets at a node. Suppliers at
         other nodes, of which there may be thousands, are left out."""
-        if not offsets or self.recovers:
+        if not offsets:
             return offsets
         elsewhere = {outlet.supplier for outlet in self.outlets.values() if outlet.node != node}
         return {name: offsets[name] for name in offsets if name not in elsewhere}
@@ -331,6 +289,9 @@ class Junction(Root):
     def restricts(self, right: str) -> str:
         return ""  # its branches have the right of its only subscriber
 
+    def offsets_at(self, node: str, offsets: Offsets) -> Offsets:
+        return offsets  # a branch's outlet has the streams of all nodes
+
     def add(self, branch: Derived) -> None:
         self.branches.append(branch)
         branch.inlets, branch.subscribers = self.inlets, self.subscribers
@@ -347,27 +308,13 @@ class Junction(Root):
 
 
 @dataclass(slots=True, eq=False)
-class Derived(_Channel, Staged):
+class Derived(_Channel, StepPlacement):
     """A channel whose events a filter makes from another channel; one step of a plan.
 
     Each stage of the filter has an outlet. The subclasses for logs, sinks and other roles are in
-    `roles.py`.
+    `roles.py`. What needs no other channel is in `step_streams.py` and `step_placement.py`.
     """
 
-    supplier: ClassVar[None] = None  # its outlets are not one supplier's
-    noun: ClassVar[str] = "filter"  # what messages call it
-    harmless: ClassVar[bool] = False  # its stages run no code of users, and so cause no deaths
-    hidden: ClassVar[str] = ""  # what it is, if only the next step of its plan takes its events
-    needs_all: ClassVar[str] = ""  # why its input does not depend on what subscribers want
-    engine: ClassVar[str] = ""  # of its stages, unless that follows from their place
-    has_filter: ClassVar[bool] = True  # users have given it code, and so it may have a state
-    has_events: ClassVar[bool] = True  # its output can be subscribed to
-    # After a restart it processes again the input that follows its checkpoint.
-    repeats_input: ClassVar[bool] = True
-    # A mark in an external system says how far it has come, and not the directory's checkpoint.
-    marks_progress: ClassVar[bool] = False
-    # It runs beside its parent by the fabric's choice, and so moves only as part of another move.
-    is_placed_by_fabric: ClassVar[bool] = False
     _: KW_ONLY
     parent: Channel
     definition: Definition
@@ -391,19 +338,6 @@ class Derived(_Channel, Staged):
     )  # see `devices/histories.py`
     # Of a step at readers, by partition: the outlet whose events have made its last dead letter.
     failed_at: dict[str, int] = field(default_factory=dict)
-
-    @property
-    def envelope(self) -> Envelope:
-        return self.definition.envelope
-
-    @property
-    def owner(self) -> str:
-        return self.definition.owner
-
-    @property
-    def author(self) -> str:
-        """The invited member whose code the step runs; empty for a holder of the key."""
-        return self.envelope.author
 
     @property
     def public(self) -> Channel:
@@ -445,33 +379,6 @@ class Derived(_Channel, Staged):
         self.definition.envelope, self.next = envelope, None
         if not self.hidden:
             self.type = envelope.output
-
-    @property
-    def merges(self) -> bool:
-        """Whether its stage merges all suppliers' streams in an order that recovery repeats."""
-        return self.aligns
-
-    @property
-    def aligns(self) -> bool:
-        """Whether its stage merges the streams of all suppliers by time."""
-        return self.envelope.alignment is not None and self.envelope.shared
-
-    @property
-    def own_stream(self) -> str:
-        """The supplier name that the results of a window or a pattern carry; empty for other
-        filters."""
-        return "" if self.envelope.alignment is None else self.envelope.alignment.stream
-
-    def passes_on(self, stream: str) -> bool:
-        """Whether events of this input stream may appear in the filter's output."""
-        if self.shard is not None and not self.shard.takes(stream):
-            return False
-        return not stream.startswith(tuple(map(branch_prefix, self.envelope.absorbed)))
-
-    @property
-    def passes_ends(self) -> bool:
-        """Whether the steps downstream get the end of each supplier's stream, as it comes."""
-        return not (self.own_stream or self.keeps_history)
 
     @property
     def mixes_streams(self) -> bool:
@@ -550,16 +457,6 @@ class Derived(_Channel, Staged):
         return self.parent.known_as if replay is None else replay.parent
 
     @property
-    def unfed(self) -> bool:
-        """Whether the filter gets no flow yet; see `logs/replays.py`."""
-        replay = self.definition.replay
-        return self.definition.is_unread or (replay is not None and replay.waits)
-
-    @property
-    def shard(self) -> Shard | None:
-        return self.definition.shard
-
-    @property
     def suits_readers(self) -> bool:
         """Whether the filter may run beside each reader of a divided source, without
         checkpoints."""
@@ -568,56 +465,13 @@ class Derived(_Channel, Staged):
         is_plain = type(self) is Derived and not (self.shard or self.definition.replay)
         return is_near and is_plain and self.envelope.is_repeatable and self.sequenced
 
-    @property
-    def prefix(self) -> str:
-        """The prefix that the step adds to the names of its output streams."""
-        return ""
-
-    def output_name(self, supplier: str) -> str:
-        """The name in the step's output of a supplier in its input."""
-        return supplier
-
-    @property
-    def cuts_batches(self) -> bool:
-        """Whether its stage has to cut batches at given offsets."""
-        return bool(self.envelope.tables)
-
-    def needs_directory(self, envelope: Envelope) -> bool:
-        """Whether each checkpoint of the step with this envelope involves the directory."""
-        return bool(envelope.shares)
-
     def trim(self, checkpoint: Checkpoint | None) -> None:
         """Drop what the role has recorded for repeating the work before a checkpoint; all of it for
         None."""
 
-    @property
-    def node(self) -> str:
-        """The node where the step was last placed, if its place is a single process."""
-        return self.owner if self.at in (CONSUMER, SPARK) else self.at
-
-    @property
-    def pinned(self) -> str:
-        """The only node where the step can run, if it needs that node's disk or process; else
-        empty."""
-        return ""
-
-    @property
-    def awaited_broker(self) -> str:
-        """The broker for which the step waits without a time limit; empty if there is none."""
-        return self.pinned
-
-    @property
-    def can_move(self) -> bool:
-        """Whether the fabric may move the step off a broker that is stopping."""
-        return not (self.closed or self.stopped or self.pinned)
-
     def runs_with(self, child: Derived) -> bool:
         """Whether the step belongs in the same process as a step that it feeds."""
         return child.at == SUPPLIER
-
-    def describe_wait(self) -> str:
-        """Say for what the step waits while it has no place."""
-        return f"The filter of channel {self.name!r} waits for a place to restart"
 
     @property
     def root(self) -> Root:
@@ -631,32 +485,6 @@ class Derived(_Channel, Staged):
         return ChannelInfo(self.name, self.type, parent, order=order, partial=half)
 
     @property
-    def recovers(self) -> bool:
-        """Whether the filter restarts elsewhere if its node dies. A filter at its suppliers does
-        not, because the suppliers die with it."""
-        return self.placement.returning or self.recovers_at(self.at)
-
-    def recovers_at(self, place: str) -> bool:
-        """Whether the filter `recovers` once it has settled at a place."""
-        return place != SUPPLIER or self.parent.recovers
-
-    @property
-    def repeats_output(self) -> bool:
-        """Whether a recovery of this very step may make the channel's events again. A junction
-        `recovers` too, but has no filter of its own."""
-        return self.recovers
-
-    @property
-    def has_recovery_point(self) -> bool:
-        """Whether the filter recovers, and has a checkpoint or all its input to restart from."""
-        return self.recovers and self.recovery.start is not NoCheckpoint.MISSING
-
-    @property
-    def is_lasting(self) -> bool:
-        """Whether the filter is open, and outlives the processes of its suppliers."""
-        return self.recovers and not self.closed
-
-    @property
     def is_at_readers(self) -> bool:
         """Whether the filter runs beside the readers of a divided source, and ends with them."""
         return self.suits_readers and not self.recovers
@@ -665,12 +493,6 @@ class Derived(_Channel, Staged):
         """As in `Root`. At its suppliers, each outlet of a filter has the streams of its own node;
         elsewhere, one outlet has all."""
         return offsets if self.recovers else self.root.offsets_at(node, offsets)
-
-    @property
-    def beside(self) -> bool:
-        """Whether the filter runs in the process of its parent's filter, and that filter
-        `recovers`."""
-        return self.at == SUPPLIER and self.parent.recovers
 
     @property
     def interest(self) -> Interest:
@@ -722,17 +544,6 @@ class Derived(_Channel, Staged):
     def wanting(self) -> list[PlacedInlet]:
         """The inlets that want the channel's events."""
         return [each for each in self.inlets.values() if not each.unfed]
-
-    @property
-    def places(self) -> list[tuple[str, int]]:
-        """The (node, stage id) pairs of the filter: present stages, and earlier ones that may
-        retain events."""
-        now = [(stage.node, stage.id) for stage in self.stages.values()]
-        return [
-            *now,
-            *((outlet.node, outlet.id) for outlet in self.left.values()),
-            *self.recovery.fence.lost,
-        ]
 
     @property
     def role(self) -> Role:

@@ -1,7 +1,7 @@
 """The roles that a step of a plan can have beside that of a plain filter, which is `Derived`.
 
 All are placed, moved, recovered and stored as a filter is. Each class says how it differs, by
-overriding what `Derived` and `RoleTraits` define and explain. Prefer asking those to testing for a
+overriding what `Derived` and its bases define and explain. Prefer asking those to testing for a
 class, unless you need the fields of that role. `Graph` finds the steps of a role, with their type:
 see `keeper`, `logs_of` and `sinks_from`.
 """
