@@ -21,8 +21,8 @@ def migrate_ahead(context: DirectoryContext, body: MigrateAhead) -> Change[Migra
     places = [
         (step, node, stage)
         for step in channel.key_groups or [channel]
-        if step.recovers and not (step.stopped or step.closed)
-        if step.checkpoint is not None and blocks_of(step.checkpoint.state)
+        if not (step.stopped or step.closed)
+        if (last := step.failover.restart_point) is not None and blocks_of(last.state)
         for node, stage in step.places
         if node in context.members and not member_of(node)
     ]

@@ -29,7 +29,6 @@ from activebroker.directory.streams import gaps
 from activebroker.directory.streams.supplier_notices import upstream
 from activebroker.directory.topology.channels import Derived, Root, inputs_of
 from activebroker.directory.topology.roles import Log, Partitioner, Sink
-from activebroker.directory.topology.stage_specs import began_sequenced
 from activebroker.matching.chunk import COUNTED
 from activebroker.matching.offers import NOTHING
 from activebroker.protocol.orders import ReportOffsets, ReportUnrepeated
@@ -146,7 +145,7 @@ def lags_of(context: DirectoryContext, steps: dict[Derived, str]) -> Change[list
         if step.suits_readers:
             for subscriber, offsets in (yield from _of_lost_readers(context, step)).items():
                 answer[subscriber] = later(answer.get(subscriber, {}), offsets)
-        by_seq = began_sequenced(step.parent if isinstance(step, Sink) else step)
+        by_seq = (step.parent if isinstance(step, Sink) else step).began_sequenced
         for subscriber, offsets in answer.items():
             began = step.subscribers.get(subscriber, {})
             for name, at in offsets.items():
@@ -201,7 +200,7 @@ def _is_forgotten(root: Root, name: str) -> bool:
 
 def _report(context: DirectoryContext, channel: Derived, supplier: str) -> None:
     entry = channel.entry
-    _, first = inputs_of(entry).get(supplier, NOWHERE) if entry.parent.sequenced else NOWHERE
+    _, first = entry.parent.numbering.comparable(inputs_of(entry)).get(supplier, NOWHERE)
     for repeated in (False, True):
         gaps.report(context, channel, Cause.FILTER_CHANGED, supplier, first, repeated=repeated)
 

@@ -90,8 +90,7 @@ class StoppedUpgrades:
 
     def is_dormant(self, channel: Derived) -> bool:
         """Whether a filter is stopped or parked, and has a state from which it could restart."""
-        has_state = channel.recovers and channel.recovery.start is not NoCheckpoint.MISSING
-        return has_state and (channel.stopped or self.is_parked(channel))
+        return channel.has_recovery_point and (channel.stopped or self.is_parked(channel))
 
     def revive(
         self, channel: Derived, envelope: Envelope, patience: float, may_wait: bool = False
@@ -140,9 +139,7 @@ class StoppedUpgrades:
             before = yield from missed_input.report_all(self._context, channel)
             yield from self._begin_anew(channel)
             yield from epochs.begun_anew(self._context, channel)
-            for log in [
-                each for each in graph.logs_of(channel) if each.stopped and not each.closed
-            ]:
+            for log in [e for e in graph.logs_of(channel) if e.stopped and not e.closed]:
                 yield from self._reopen(log)
         else:
             channel.recovery.resume()  # an earlier repair is over

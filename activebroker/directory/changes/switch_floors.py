@@ -99,9 +99,9 @@ class Floors:
         """Return the sequence numbers that the filters on the new path have reached. A filter
         counts as past the events from before it was derived, even if it has had none since."""
         found = yield from self._received(self._entered, [])
-        for step in (each for each in self._entered if each.parent.sequenced):
-            began = step.parent.subscribers.get(step.name, {}).items()
-            found = later(found, {name: at for name, at in began if 0 < at[1] < COUNTED})
+        for step in self._entered:
+            began = step.parent.numbering.comparable(step.parent.subscribers.get(step.name, {}))
+            found = later(found, {name: at for name, at in began.items() if 0 < at[1] < COUNTED})
         return found
 
     def _received(self, filters: list[Derived], calls: Calls) -> Change[Offsets]:

@@ -103,7 +103,7 @@ class _Switch:
             new.since, new.floor = old.since, later(old.floor or {}, floors.offsets)
             if old.position is not None and (bookmark := old.position.bookmark).heard:
                 # It has rejoined, so absent suppliers may owe it events from before that.
-                had = bookmark.offsets if self._old.sequenced else {}
+                had = self._old.numbering.comparable(bookmark.offsets)
                 had = {e: at for e, at in of_suppliers(had, new.absent).items() if at[1] < COUNTED}
                 new.since, new.floor = -math.inf, later(new.floor, had)
             floors.report(new, at)

@@ -44,7 +44,7 @@ def for_device(
     in the spool, and with that device's part of the directory's `last` checkpoint."""
     if not (has_spool(context, node) and is_at_suppliers(channel)):
         return spec
-    envelope = channel.envelope if channel.recovers else channel.stay.moved_as
+    envelope = channel.failover.checkpoint_envelope
     seed, root = None, channel.root
     if envelope is not None and last is not None:
         here = devices_at(root, [context.members[node]])

@@ -27,7 +27,6 @@ from activebroker.directory.topology.roles import (
     UnionBranch,
 )
 from activebroker.directory.topology.shared_objects import Home
-from activebroker.directory.topology.stage_specs import began_sequenced
 from activebroker.events import ANY, TypeDescription, describe
 from activebroker.protocol.roles import (
     BranchRole,
@@ -80,7 +79,7 @@ def install(context: DirectoryContext, step: Step) -> Derived:
         for branch in branches:
             parent.add(branch)
         parent.keeps_offsets = step.definition.envelope.unites and all(
-            map(began_sequenced, branches)
+            each.began_sequenced for each in branches
         )
     channel = _class_of(step)(
         step.name,

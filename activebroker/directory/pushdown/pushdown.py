@@ -73,7 +73,7 @@ class Pushdown:
         for root in reached_roots(channel):
             yield from self.feed_relays(root)
         whole = yield from self._whole_after(channel)
-        return later(whole, _repeated(channel)) if channel.sequenced else whole
+        return later(whole, channel.numbering.comparable(_repeated(channel)))
 
     def lost(self, node: str, coming: Sequence[Relay]) -> None:
         """Record in `Root.absent` which subscribers the suppliers of a dead process were serving.

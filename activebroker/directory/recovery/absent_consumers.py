@@ -54,7 +54,7 @@ def changing(
         saved = step.checkpoint_outputs
         inputs = inputs_of(channel.entry).items()
         firsts = {name: (at[0], first_unsaved(channel.entry, name, at[0])) for name, at in inputs}
-        boundary = Boundary((), later(saved, inputs_of(step)) if step.sequenced else saved, firsts)
+        boundary = Boundary((), later(saved, step.numbering.comparable(inputs_of(step))), firsts)
         _store(context, step, str(context.graph.new_number()), boundary, absent)
         is_open = True
     known = context.records.of(UNSEEN_VERSION, channel.name)

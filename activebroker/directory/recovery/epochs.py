@@ -215,7 +215,7 @@ def _report_rounds(context: DirectoryContext, channel: Derived, names: list[str]
         made.get(stream, NOWHERE) < at for stream, at in channel.recovery.repetition.rounds.items()
     ):
         for name in names:
-            first = channel.parent.first_after(inputs_of(channel).get(name, NOWHERE))
+            first = channel.parent.numbering.first_after(inputs_of(channel).get(name, NOWHERE))
             gaps.report(context, channel, Cause.INPUT_LOST, name, first)
 
 

@@ -90,10 +90,8 @@ class Restart:
                 return "" if self._feeds(made) else "its supplier is gone"
             case Derived() if made.stopped or made.closed:
                 return "it has been stopped"
-            case Derived() if not made.recovers:
-                return "it has been lost with its supplier"
             case Derived():
-                return "" if made.has_recovery_point else "there is no checkpoint of it"
+                return made.failover.why_no_restart()
 
     def candidates(
         self,

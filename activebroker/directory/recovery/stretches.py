@@ -98,8 +98,8 @@ def _give_up(context: DirectoryContext, reader: Derived, last: Stretch) -> None:
     results."""
     if reader.prefix + last.supplier in unrepeated(context.graph, reader):
         saved = max(inputs_of(reader).get(last.supplier, NOWHERE), (last.upto[0], 0))
-        span = reader.parent.first_after(saved), last.upto[1] - 1 if reader.sequenced else None
-        for repeated in (False,) if reader.sequenced else (False, True):
+        span = reader.parent.numbering.first_after(saved), reader.numbering.last_before(last.upto)
+        for repeated in reader.numbering.doubts:
             gaps.report(
                 context, reader, Cause.TABLE_CHANGED, last.supplier, *span, repeated=repeated
             )

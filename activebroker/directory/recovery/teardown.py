@@ -261,11 +261,7 @@ class Teardown:
         serving = [flow.outlet for flow in self._graph.into(stage.id)]
         before = self._graph.retaining(channel.parent, channel.name)
         alone = len(channel.stages) == 1  # else each stage has the streams of its own node
-        # A filter is recovered as a whole, and from now on the events of this stage are missing.
-        if not (alone or channel.recovers):
-            channel.recovery.resume()
-        elif not channel.stopped:
-            channel.recovery.stop()
+        channel.failover.stage_stopped()
         if channel.is_lasting:
             missed_input.track(self._context, channel)
         elif not channel.recovers:

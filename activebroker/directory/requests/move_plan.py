@@ -14,7 +14,6 @@ from activebroker.directory.topology.derivation import Placement
 from activebroker.directory.topology.flow import PlacedFlow
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.parts import SUPPLIER, PlacedOutlet, PlacedStage
-from activebroker.directory.topology.recovery_records import NoCheckpoint
 from activebroker.directory.topology.spools import devices_at, key_of
 from activebroker.directory.topology.stage_specs import stage_spec, with_holders
 from activebroker.matching import union
@@ -131,7 +130,6 @@ def plan_move(
     new = [PlacedStage(id := graph.new_id(), node, engine, graph.stream(id)) for node in nodes]
     by_node = {stage.node: stage for stage in new}
 
-    recovered = channel.recovers
     stays = not channel.recovers_at(request.to)  # it will be lost with its suppliers
     swaps, inputs = [], []
     sources: dict[int, tuple[PlacedOutlet, FlowSpec]] = {}
@@ -186,7 +184,7 @@ def plan_move(
         swaps=tuple(swaps),
         outputs=tuple(Output(flow.outlet.node, flow.id) for flow in old_flows),
         suppliers=tuple(suppliers) if local else (),
-        saves=not recovered,
+        saves=not channel.recovers,
     )
     specs = {stage.node: stage_spec(channel, stage, True, proof="imports") for stage in new}
     specs = {node: with_holders(graph, channel, each) for node, each in specs.items()}
@@ -194,9 +192,7 @@ def plan_move(
     generation = graph.stream(plan.move) if request.to == SUPPLIER else channel.stay.generation
     for node in spools:
         specs[node] = replace(specs[node], spooled=key_of(channel, generation))
-    if not recovered and not (old and channel.stay.moved_as):
-        # Without a stage it has done nothing yet.
-        channel.recovery.start = NoCheckpoint.MISSING if old else NoCheckpoint.FRESH
+    channel.failover.moving()
 
     def commit(graph: Graph) -> None:
         for stage in old:

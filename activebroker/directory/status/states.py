@@ -62,7 +62,7 @@ def read_state(
     )
     steps = channel.key_groups or [channel]
     places = [place for step in steps for place in step.places]
-    if any(e.recovers and not e.places for e in steps):
+    if any(each.failover.is_between_stages for each in steps):
         return None
     if any(node not in context.members for node, _ in places):
         return None

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 import sys
-from functools import reduce
 
 from msgspec.structs import replace
 
@@ -100,9 +99,8 @@ def subscribed(
     bookmark, begins = position.bookmark, Offsets()
     for offsets in position.begins or ():
         begins.update({name: max(at, begins.get(name, at)) for name, at in offsets.items()})
-    if isinstance(channel, Derived) and channel.recovers:
-        made = channel.checkpoint_outputs
-        begins = reduce(later, (made, channel.subscribers.get(inlet.subscriber, {})), begins)
+    if isinstance(channel, Derived):
+        begins = channel.failover.begins(inlet.subscriber, begins)
     position.begins, catch_up, logged = None, None, Ranges()
     if position.has_all and not channel.keeps_history:
         # It lacks only what suppliers have resent for others during its absence, and finds that

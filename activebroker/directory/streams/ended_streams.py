@@ -315,7 +315,7 @@ def _due(context: DirectoryContext, step: Derived) -> Streams:
 def _saved(step: Derived, streams: Streams) -> set[str]:
     """Return the names among `streams` that the step's checkpoint still has, so that a recovery
     would bring them back."""
-    if (last := step.checkpoint) is None or not step.recovers:
+    if (last := step.failover.restart_point) is None:
         return set()
     outputs = step.covered_output
     tables = [(step.prefix, outputs), *((prefix, last.inputs) for prefix in _prefixes(step))]

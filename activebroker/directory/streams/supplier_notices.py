@@ -57,9 +57,7 @@ def is_promised(context: DirectoryContext, channel: Derived) -> bool:
 
 def trouble_of(channel: Derived) -> str:
     """Why a filter does not keep the effect of events; empty if it does."""
-    if channel.recovers and (
-        channel.stopped or any(each.is_stopping for each in channel.stages.values())
-    ):
+    if channel.failover.loses_input:
         return STOPPED
     return UNSAVED if channel.recovery.trouble == UNSAVED else ""
 

@@ -16,7 +16,8 @@ a later stream has a higher number even across restarts.
 
 Read `parts.py`, `channels.py` and `graph.py`, in that order. The other files are:
 
-- Parts of a channel: `supplier_records.py`, `step_streams.py` and `step_placement.py`.
+- Parts of a channel: `supplier_records.py`, `step_streams.py` and `step_placement.py`. The last
+  also has the two kinds of failover, and `numbering.py` has the two kinds of offsets.
 - Records that the graph holds: `derivation.py`, `flow.py`, `pools.py`, `routes.py`,
   `shared_objects.py`, and the state machine in `recovery.py` with `recovery_records.py`.
 - A channel's dead letters: `dead_letter_ledger.py` and `dead_letter_store.py`.

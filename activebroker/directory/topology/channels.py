@@ -25,6 +25,7 @@ from activebroker.directory.topology.derivation import (
     Staged,
     TableReads,
 )
+from activebroker.directory.topology.numbering import Counts, Numbering, SequenceNumbers
 from activebroker.directory.topology.parts import (
     SUPPLIER,
     PlacedOutlet,
@@ -37,7 +38,6 @@ from activebroker.directory.topology.step_placement import StepPlacement
 from activebroker.directory.topology.supplier_records import SupplierRecords
 from activebroker.events import TypeDescription
 from activebroker.matching import EVERYTHING, Interest
-from activebroker.matching.chunk import COUNTED
 from activebroker.matching.interest import interest_of
 from activebroker.matching.rights import narrowed
 from activebroker.protocol.devices import Device
@@ -50,7 +50,6 @@ from activebroker.protocol.specs import (
     ChannelInfo,
     Checkpoint,
     Member,
-    Offset,
     Offsets,
     Ordering,
     Since,
@@ -186,10 +185,22 @@ class _Channel(RoleTraits):
         do not depend on which other events the filter has seen."""
         return True
 
-    def first_after(self, offset: Offset) -> int:
-        """Return the sequence number of the first event after an offset of this channel. If the
-        offset is a count, return 0, so that a gap from there covers the whole stream."""
-        return offset[1] if self.sequenced and offset[1] < COUNTED else 0
+    @property
+    def began_sequenced(self) -> bool:
+        """Whether the channel was `sequenced` before any upgrade, of its own filter or of one
+        upstream."""
+        return True
+
+    @property
+    def leaves_step(self) -> bool:
+        """Whether a pending upgrade, here or upstream, will stop the channel from being
+        `sequenced`."""
+        return False
+
+    @property
+    def numbering(self) -> Numbering:
+        """The present kind of the channel's offsets."""
+        return SequenceNumbers() if self.sequenced else Counts()
 
     def restricts(self, right: str) -> str:
         """Return the right that the channel's outlets must enforce for a subscriber with `right`;
@@ -285,6 +296,10 @@ class Junction(Root):
     @property
     def sequenced(self) -> bool:
         return self.keeps_offsets and all(each.sequenced for each in self.branches)
+
+    @property
+    def began_sequenced(self) -> bool:
+        return self.keeps_offsets
 
     def restricts(self, right: str) -> str:
         return ""  # its branches have the right of its only subscriber
@@ -515,6 +530,11 @@ class Derived(_Channel, StepPlacement):
         return self.envelope.in_step and self.parent.sequenced
 
     @property
+    def began_sequenced(self) -> bool:
+        began = self.envelope.in_step or self.envelope.lineage.began_in_step
+        return began and self.parent.began_sequenced
+
+    @property
     def stays_sequenced(self) -> bool:
         """Whether the channel is `sequenced`, and no pending upgrade will change that."""
         return self.sequenced and not self.leaves_step
@@ -533,12 +553,10 @@ class Derived(_Channel, StepPlacement):
 
     @property
     def leaves_step(self) -> bool:
-        """Whether a pending upgrade, here or upstream, will stop the channel from being
-        `sequenced`."""
         if self.next is not None and self.envelope.in_step and not self.next.envelope.in_step:
             return True
         above = self.branches if self.is_union else [self.parent]
-        return any(isinstance(each, Derived) and each.leaves_step for each in above)
+        return any(each.leaves_step for each in above)
 
     @property
     def wanting(self) -> list[PlacedInlet]:

@@ -29,7 +29,8 @@ def first_unsaved(channel: Derived, supplier: str, stream: int) -> int:
     """The first sequence number of a stream that the checkpoint lacks; 0 if that is not known."""
     began = channel.parent.subscribers.get(channel.name, {}).get(supplier, NOWHERE)
     at = max(began, inputs_of(channel).get(supplier, NOWHERE))
-    return channel.parent.first_after(at) if at[0] == stream and not is_numbered(at) else 0
+    is_known = at[0] == stream and not is_numbered(at)
+    return channel.parent.numbering.first_after(at) if is_known else 0
 
 
 def bequeath(graph: Graph, channel: Derived) -> None:

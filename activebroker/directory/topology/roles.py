@@ -111,6 +111,10 @@ class Log(Derived):
         return False
 
     @property
+    def began_sequenced(self) -> bool:
+        return False
+
+    @property
     def counts_results(self) -> bool:
         return False
 

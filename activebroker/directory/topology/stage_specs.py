@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from activebroker.directory.topology.channels import Channel, Derived, Junction, Made, Relay, Root
+from activebroker.directory.topology.channels import Derived, Made, Relay
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.parts import PlacedStage
 from activebroker.directory.topology.roles import Log, Sink
@@ -41,7 +41,7 @@ def stage_spec(
         *how,
         made.role,
         InputSpec(
-            sequenced=began_sequenced(made.parent),
+            sequenced=made.parent.began_sequenced,
             derived=isinstance(made.parent, Derived),
             gated=made.definition.gated,
             suppliers=announced_to(made) if made.aligns else {},
@@ -57,7 +57,7 @@ def stage_spec(
             rereads=made.suits_readers,
         ),
         stream=stage.stream,
-        sequenced=began_sequenced(made),
+        sequenced=made.began_sequenced,
         epochs={name: each.at for name, each in made.recovery.epochs.starts.items()},
         reached={name: each.counts_from for name, each in made.recovery.epochs.starts.items()},
         horizon=made.recovery.repetition.horizon,
@@ -82,16 +82,6 @@ def with_holders(graph: Graph, made: Made, spec: StageSpec) -> StageSpec:
         if not (replay.waits or each.closed or each.stopped)
     ]
     return replace(spec, role=replace(spec.role, held_for=tuple(names)))
-
-
-def began_sequenced(channel: Channel) -> bool:
-    """Whether a channel was `sequenced` before any upgrade, of its own filter or of one above."""
-    if isinstance(channel, Junction):
-        return channel.keeps_offsets
-    if isinstance(channel, Root | Log):
-        return channel.sequenced
-    began = channel.envelope.in_step or channel.envelope.lineage.began_in_step
-    return began and began_sequenced(channel.parent)
 
 
 def is_below_aligned(made: Derived) -> bool:
