@@ -98,7 +98,6 @@ from activebroker.protocol.orders import (
 )
 from activebroker.protocol.pools import Launch
 from activebroker.protocol.roles import (
-    LogRole,
     silence_of,
 )
 from activebroker.protocol.sources import ReportConnector, SourceOrder
@@ -198,8 +197,8 @@ class Orders:
         A new log is refused. An existing log counts as deployed, and opens later.
         """
         stage = self._plane.stages.get(id)
-        if stage is not None and stage.log is not None and isinstance(stage.spec.role, LogRole):
-            self._loaded(id, silence_of(stage.spec.role.log.path) if stage.log.is_new else None)
+        if stage is not None and stage.log is not None:
+            self._loaded(id, silence_of(stage.log.path) if stage.log.is_new else None)
 
     def driver_answered(self, answer: Answer) -> None:
         """Handle the result of the driver's work for a stage, which may have been removed
@@ -395,8 +394,8 @@ class Orders:
             return
         self.deploying[spec.id] = done
         self._context.effects.append(LoadStage(spec))
-        if isinstance(spec.role, LogRole) and spec.role.log.in_store:
-            patience = STORE_OPEN_TIMEOUT if spec.role.is_new else SLOW_STORE
+        if stage.log is not None and spec.role.in_store:
+            patience = STORE_OPEN_TIMEOUT if stage.log.is_new else SLOW_STORE
             self._context.effects.append(SetTimer(("opening", spec.id), patience))
         if unconnected:
             self._unconnected[spec.id] = None

@@ -1,15 +1,32 @@
-"""What a stage is there for. Each role carries the data that only it needs."""
+"""What a stage is there for. Each role carries the data that only it needs.
+
+A role answers the questions that are asked of a stage's description, as by its driver. What differs
+in a running stage is in the role's operator (`node/stage/operators.py`).
+"""
 
 from __future__ import annotations
 
 import msgspec
 
 from activebroker.protocol.specs import ConnectorSpec, Cut, LogSpec
-from activebroker.runners.partitioned.part import Part
+from activebroker.runners.partitioned.part import KEY_GROUP, Part
 
 
 class _Role(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    pass
+    @property
+    def key_group(self) -> Part | None:
+        """The stage's part, if it is a key group."""
+        return None
+
+    @property
+    def in_store(self) -> bool:
+        """Whether the stage writes a log in an object store."""
+        return False
+
+    def needs_code(self, is_exact: bool) -> bool:
+        """Whether the stage needs its filter's code. `is_exact` says that the filter's predicate
+        and expressions do all that the code does."""
+        return not is_exact
 
 
 class FilterRole(_Role, frozen=True):
@@ -26,6 +43,9 @@ class BranchRole(_Role, frozen=True):
     """Passes on the events of one parent of a join."""
 
     prefix: str  # for the names of its streams, since parents may have the same suppliers
+
+    def needs_code(self, is_exact: bool) -> bool:
+        return False
 
 
 class SequencerRole(_Role, frozen=True):
@@ -48,6 +68,10 @@ class LogRole(_Role, frozen=True):
     exists: bool = False  # in its store: a broker that finds none there must not begin another
     held_for: tuple[str, ...] = ()  # subscribers that are to come, for which retention waits
 
+    @property
+    def in_store(self) -> bool:
+        return self.log.in_store
+
 
 class SinkRole(_Role, frozen=True):
     """Writes events to another system."""
@@ -68,6 +92,13 @@ class PartRole(_Role, frozen=True):
 
     part: Part
     cuts: tuple[Cut, ...] = ()  # of a partitioner: those since its last checkpoint
+
+    @property
+    def key_group(self) -> Part | None:
+        return self.part if self.part.role == KEY_GROUP else None
+
+    def needs_code(self, is_exact: bool) -> bool:
+        return True
 
 
 Role = (

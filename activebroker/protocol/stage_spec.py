@@ -102,6 +102,11 @@ class StageSpec(msgspec.Struct, frozen=True):
         return self.role.name if isinstance(self.role, RelayRole) else self.channel
 
     @property
+    def whole_filter(self) -> Envelope | None:
+        """The envelope, if the stage runs all of a filter; None for other roles."""
+        return self.envelope if isinstance(self.role, FilterRole) else None
+
+    @property
     def fields(self) -> Projection:
         """The fields that its filter sees, however many more have come for its neighbours."""
         envelope = self.envelope

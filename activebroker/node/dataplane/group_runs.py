@@ -10,9 +10,8 @@ from dataclasses import dataclass, field
 
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.inputs import WorkDone
-from activebroker.protocol.roles import PartRole
 from activebroker.protocol.stage_spec import StageSpec
-from activebroker.runners.partitioned.part import KEY_GROUP, Part
+from activebroker.runners.partitioned.part import Part
 
 HOLD = 0.05  # seconds after which the node's next tick takes the answers that have come
 
@@ -22,10 +21,8 @@ def gathered_part(spec: StageSpec) -> Part | None:
 
     Runs that only wait for async calls or for Spark are not gathered.
     """
-    if isinstance(spec.role, PartRole) and spec.role.part.role == KEY_GROUP:
-        is_plain = spec.engine == "python" and spec.envelope and spec.envelope.calls is None
-        return spec.role.part if is_plain else None
-    return None
+    is_plain = spec.engine == "python" and spec.envelope and spec.envelope.calls is None
+    return spec.role.key_group if is_plain else None
 
 
 @dataclass(slots=True)

@@ -59,9 +59,6 @@ from activebroker.protocol.flows import (
 from activebroker.protocol.gaps import GapFound, GapRecord
 from activebroker.protocol.messages import FlowRefused
 from activebroker.protocol.orders import CloseInlet
-from activebroker.protocol.roles import (
-    RelayRole,
-)
 from activebroker.protocol.specs import FlowSpec, Offsets, of_suppliers
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.shipping.envelopes.signed_envelope import is_pass_through
@@ -538,9 +535,8 @@ def _chunk(whole: Chunk, share: Share, rows: Rows, batch: Batch) -> Chunk:
 
 
 def _only_forwards(spec: StageSpec) -> bool:
-    """Whether a stage is a relay or a fan-out."""
-    is_fan_out = spec.envelope is not None and is_pass_through(spec.envelope)
-    return is_fan_out or isinstance(spec.role, RelayRole)
+    """Whether a stage is a relay, which has no envelope, or a fan-out."""
+    return spec.envelope is None or is_pass_through(spec.envelope)
 
 
 def _why(inlet: Inlet) -> ActiveBrokerError | None:

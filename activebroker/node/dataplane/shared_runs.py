@@ -22,7 +22,6 @@ from activebroker.node.dataplane.plane import Plane
 from activebroker.node.effects import RunStage
 from activebroker.node.inputs import WorkDone
 from activebroker.node.stage.stage import Stage
-from activebroker.protocol.roles import FilterRole
 from activebroker.runners.results import RunResult
 
 KEPT = 8  # runs, for filters that are behind
@@ -52,10 +51,10 @@ class SharedRuns:
 
     def add(self, stage: Stage) -> None:
         """Put a new or changed stage into the group of its equals, if its filter can share runs."""
-        spec, code = stage.spec, stage.spec.envelope
+        spec, code = stage.spec, stage.spec.whole_filter
         self.remove(spec.id)
-        is_plain = isinstance(spec.role, FilterRole) and spec.engine == "python"
-        if is_plain and code and code.findings and code.findings.digest and not code.several:
+        is_python = spec.engine == "python"
+        if is_python and code and code.findings and code.findings.digest and not code.several:
             # A member may claim any digest, but cannot sign as another author.
             types = code.input, code.output
             key = code.author, code.findings.digest, code.predicate, types, spec.fields

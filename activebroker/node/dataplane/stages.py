@@ -35,7 +35,6 @@ from activebroker.node.stage.orders import WITHOUT_STAGE, Reply, StageOrder, Sta
 from activebroker.node.stage.stage import Stage
 from activebroker.protocol.letters import FeedLetters
 from activebroker.protocol.messages import OutletDrained
-from activebroker.protocol.roles import RelayRole
 from activebroker.protocol.specs import Offsets
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.stops import StopStage
@@ -86,8 +85,6 @@ class Stages:
         elif spec.checkpoint is None:
             inlet.starts.came = dict(self.filtered.get(spec.channel, {}))
         outlet = self._outlets.open_for(spec)
-        if isinstance(spec.role, RelayRole):
-            outlet.vouched.relayed = inlet.continuity.vouched
         self.spooled.await_subscribers(outlet, spec.awaited)
         if not spec.recovers and spec.checkpoint is None:
             # Its subscribers may have stayed, and would take lower counts for repetitions.

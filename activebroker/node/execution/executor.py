@@ -713,8 +713,9 @@ def _opened(log: LogWriter, spec: StageSpec) -> LogState:
         return log.open()
     except BaseException as error:  # noqa: BLE001 - whatever a disk does
         failure = flatten(_of_the_log(error))
-    in_store = isinstance(spec.role, LogRole) and spec.role.log.in_store  # its readers wait
-    return LogState(0, 0, {}, failure=failure) if in_store else log.readable(failure)
+    if spec.role.in_store:  # its readers wait
+        return LogState(0, 0, {}, failure=failure)
+    return log.readable(failure)
 
 
 def _of_the_log(error: BaseException) -> ActiveBrokerError:

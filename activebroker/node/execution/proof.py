@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from activebroker.core.errors import PayloadRefused, error_line
-from activebroker.protocol.roles import FilterRole, PartRole
 from activebroker.protocol.stage_spec import StageSpec
-from activebroker.runners.partitioned.part import KEY_GROUP
 from activebroker.runners.runner import FilterRunner
 from activebroker.runners.watch import WATCH
 from activebroker.shipping.payload import Payload
@@ -13,9 +11,8 @@ from activebroker.shipping.payload import Payload
 
 def prove(runner: FilterRunner, payload: Payload, spec: StageSpec) -> None:
     """Raise PayloadRefused if the filter's events would become dead letters here."""
-    role, modules = spec.role, payload.namespace.modules
-    is_group = isinstance(role, PartRole) and role.part.role == KEY_GROUP
-    if not (is_group or isinstance(role, FilterRole)):
+    modules = payload.namespace.modules
+    if not (spec.whole_filter or spec.role.key_group):
         return
     try:
         if modules is not None:

@@ -48,10 +48,6 @@ from activebroker.node.inputs import (
 from activebroker.node.stage.effect_failure import failed
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.migrations import MigrationProgress
-from activebroker.protocol.roles import (
-    BranchRole,
-    PartRole,
-)
 from activebroker.protocol.specs import Checkpoint
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runners.columns.json_runs import coalesced
@@ -277,11 +273,11 @@ class Supervisor:
         """Whether the filter's predicate and expressions can replace its code, unless they
         raise."""
         spec = self.spec
-        if isinstance(spec.role, PartRole) or spec.successor is not None or envelope.shares:
+        if spec.successor is not None or envelope.shares:
             return False
         # A table's index and rows count against a worker's memory, and decoding them may run code.
         exact = envelope.exact or bool(envelope.transform and not envelope.tables)
-        return isinstance(spec.role, BranchRole) or (exact and not envelope.lineage.carries)
+        return not spec.role.needs_code(exact and not envelope.lineage.carries)
 
     def _unloadable(self, envelope: Envelope) -> str:
         """Return why an exact transform cannot run here, or "".

@@ -55,7 +55,7 @@ CarryOut = Callable[[Work], list[Answer]]
 def guarded(keeper: CarryOut, spec: StageSpec, store: StageBlocks, secret: bytes) -> CarryOut:
     """Return `keeper`, behind a guard if the stage needs one."""
     if isinstance(spec.role, KeeperRole) and spec.role.right:
-        return TableGuard(keeper, spec, store, secret).carry_out
+        return TableGuard(keeper, spec, spec.role.right, store, secret).carry_out
     return keeper
 
 
@@ -68,11 +68,11 @@ class TableGuard:
     """Passes only the rows within a member's right to the keeper, and retracts replaced ones."""
 
     def __init__(
-        self, keeper: CarryOut, spec: StageSpec, store: StageBlocks, secret: bytes
+        self, keeper: CarryOut, spec: StageSpec, right: str, store: StageBlocks, secret: bytes
     ) -> None:
-        assert isinstance(spec.role, KeeperRole) and spec.envelope and spec.envelope.table
+        assert spec.envelope and spec.envelope.table
         self._keeper, self._store, self._channel = keeper, store, spec.channel
-        self._right, self._fields = spec.role.right, spec.envelope.table.key
+        self._right, self._fields = right, spec.envelope.table.key
         self._secret = hmac.digest(secret, exactly((KEYS, spec.channel, self._right)), "sha256")
         self._names = (f"{spec.stream or spec.id}.k{number}" for number in count())
         self._keys: dict[Any, Any] = {}  # each as an allowed row has spelt it: 1 equals 1.0

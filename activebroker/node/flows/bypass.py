@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from activebroker.matching import EVERYTHING, Chunk, Interest, Selection, doubted
-from activebroker.protocol.roles import FilterRole
 from activebroker.protocol.stage_spec import StageSpec
 
 LEAST_ROWS = 256  # of a batch that counts as a sample
@@ -39,7 +38,7 @@ class Bypass:
 def bypass_for(stage: StageSpec) -> Bypass | None:
     """Return a `Bypass` if the stage runs a stateless filter's code for each event that it gets;
     otherwise None."""
-    if (envelope := stage.envelope) is None or not isinstance(stage.role, FilterRole):
+    if (envelope := stage.whole_filter) is None:
         return None
     has_no_code = envelope.exact or envelope.decided or envelope.transform or envelope.several
     return None if envelope.stateful or has_no_code else Bypass()

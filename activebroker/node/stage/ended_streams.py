@@ -18,7 +18,6 @@ from activebroker.node.stage.input_order import InputOrder
 from activebroker.node.stage.operators import StageOperator
 from activebroker.protocol.ended_streams import ForgetInput, Streams, discard, names_in
 from activebroker.protocol.generations import Epoch
-from activebroker.protocol.roles import LogRole
 from activebroker.protocol.stage_spec import StageSpec
 
 BEFORE_NOWHERE = -2  # as the stream of an offset, so that nothing ever waits for that offset
@@ -43,6 +42,8 @@ class OffsetHolders(Protocol):
     def unfinished(self) -> Sequence[tuple[object, Item]]: ...
     @property
     def awaits_offsets(self) -> bool: ...
+    def forget_later(self, order: ForgetInput) -> None: ...
+    def forget_output(self, streams: Streams) -> None: ...
 
 
 def take_order(stage: OffsetHolders, order: ForgetInput) -> tuple[str, ...]:
@@ -62,15 +63,13 @@ def take_order(stage: OffsetHolders, order: ForgetInput) -> tuple[str, ...]:
         if done.streams:
             drop(stage, done)
         return tuple(sorted(busy))
-    stage.ended_streams = done
-    if not isinstance(stage.spec.role, LogRole):
-        stage.checkpointer.schedule.force()
+    stage.forget_later(done)
     return tuple(sorted(known | busy))
 
 
 def before_checkpoint(stage: OffsetHolders) -> None:
     """Drop the streams of the last order that the stored checkpoint has in full."""
-    if (order := stage.ended_streams) is None or isinstance(stage.spec.role, LogRole):
+    if (order := stage.ended_streams) is None:
         return
     stage.ended_streams, checkpointer, outlet = None, stage.checkpointer, stage.outlet
     if (unsaved := checkpointer.unsaved_inputs()) is None:
@@ -101,8 +100,7 @@ def drop(stage: OffsetHolders, order: ForgetInput) -> None:
     for name in names_in(stage.outlet.offsets, outputs):
         del stage.outlet.offsets[name]
         stage.outlet.advanced.pop(name, None)
-    if not isinstance(stage.spec.role, LogRole):  # whose readers learn it from the log
-        stage.outlet.forget_streams(outputs)
+    stage.forget_output(outputs)
 
 
 def _under_way(stage: OffsetHolders, order: ForgetInput) -> set[str]:

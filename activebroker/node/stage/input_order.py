@@ -10,6 +10,7 @@ from activebroker.node.stage.activity import StageActivity
 from activebroker.node.stage.pieces.piece import WorkPiece
 from activebroker.protocol.ended_streams import Streams, discard
 from activebroker.protocol.specs import NOWHERE, Offsets
+from activebroker.runners.partitioned.parcels import group_and_supplier
 from activebroker.runners.results import RunResult
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 
@@ -29,6 +30,11 @@ class InputOrder(StageActivity):
     def stall(self) -> str:
         """A message for users that says what the events wait for, if they have waited long."""
         return ""
+
+    @property
+    def sidelined(self) -> set[str]:
+        """The suppliers that the stage has sidelined."""
+        return set(self.standing.sidelined)
 
     def heard(self, suppliers: Iterable[str]) -> None:
         """Note that these suppliers have sent something."""
@@ -74,6 +80,11 @@ class MergerOrder(InputOrder):
     @property
     def due(self) -> bool:
         return self._is_asked and not self._has_run
+
+    @property
+    def sidelined(self) -> set[str]:
+        """The suppliers that the filter's partitioner has sidelined."""
+        return {group_and_supplier(name)[1] for name in self.sidelined_above}
 
     def refresh(self) -> bool:
         was_due, self._is_asked = self.due, True

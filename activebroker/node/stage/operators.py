@@ -88,7 +88,7 @@ class StageOperator:
     # --- when its stage opens, or its filter changes --------------------------------------------
 
     def on_open(
-        self, checkpointer: Checkpointer, outlet: Outlet
+        self, checkpointer: Checkpointer, inlet: Inlet, outlet: Outlet
     ) -> tuple[InputOrder, OutputPolicy]:
         """Return the input order and the output policy with which the stage begins."""
         return InputOrder(), OutputPolicy(checkpointer, outlet)
@@ -178,6 +178,12 @@ class RelayOperator(StageOperator):
     needs_loading = False
     ends_with_input = True
 
+    def on_open(
+        self, checkpointer: Checkpointer, inlet: Inlet, outlet: Outlet
+    ) -> tuple[InputOrder, OutputPolicy]:
+        outlet.vouched.relayed = inlet.continuity.vouched
+        return super().on_open(checkpointer, inlet, outlet)
+
     def totals(self, outlet: Outlet) -> Counts:
         return Counts()  # it is not among the channel's filters
 
@@ -239,9 +245,13 @@ class LogOperator(StageOperator):
         return False
 
 
-class FilterOperator(StageOperator):
-    """The operator of a filter. Events that an exact predicate has selected pass; the others are
-    run."""
+class RunnerOperator(StageOperator):
+    """The base of the operators whose stages have a runner. Events that an exact predicate has
+    selected pass; the others are run."""
+
+    copies = UNKNOWN
+    _may_call = True  # it makes the calls of an async filter
+    _varies = False  # a recovery could give it other input, or call its hooks at other times
 
     def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
         self.exact = envelope.exact
@@ -251,25 +261,13 @@ class FilterOperator(StageOperator):
         if self.aligns and envelope.on_columns:
             self.has_code = False  # a window of built-in aggregates
         self.commits, self.tables = envelope.commits, envelope.tables
-        if spec.spooled and (self.tables or not (self.stateless and spec.sequenced)):
+        self._only_selects = self.stateless and spec.sequenced and not self.tables
+        if spec.spooled and not self._only_selects:
             self.commits = True  # see `spooled_stages.py`
-        # A recovery could give it other input, or call its hooks at other times.
-        self._varies = False
-        if is_whole := isinstance(spec.role, roles.FilterRole):
-            # No flush could tell when a recovered filter has read a log as far as it had before.
-            self._varies = envelope.varies or (self.aligns and spec.input.logged)
-            # The version that repairs it may count its output differently.
-            self._varies |= envelope.on_error == "stop" and spec.durable and not spec.sequenced
-        is_special = self.tables or spec.input.rereads or spec.input.shard or spec.siblings
-        self.is_plain = is_whole and self.stateless and spec.sequenced and not is_special
-        self.copies = envelope.copies if is_whole else UNKNOWN
         self.batches = envelope.batches
-        runs = not isinstance(spec.role, roles.PartRole) or spec.role.part.role == KEY_GROUP
-        self.calls = runs and envelope.calls is not None
+        self.calls = self._may_call and envelope.calls is not None
         # The output of an aligned filter follows the watermark, and is too rare to renew the room.
         sizing = self.sizing._replace(growth=GROWTH) if self.aligns else self.sizing
-        if envelope.on_columns and is_whole:
-            sizing = Sizing(FIRST_COLUMN_BYTES, COLUMN_BYTES, GROWTH)
         if spec.engine == "spark" or self.calls:  # whose jobs take all that credit lets wait
             sizing = sizing._replace(most=math.inf)
         has_fixed_time = sizing.has_fixed_time or bool(self.batches) or spec.engine == "spark"
@@ -307,15 +305,31 @@ class FilterOperator(StageOperator):
         return made if (end := piece.end) is None else [*made, end]
 
 
+class FilterOperator(RunnerOperator):
+    """The operator of a whole filter."""
+
+    def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
+        if envelope.on_columns:
+            self.sizing = Sizing(FIRST_COLUMN_BYTES, COLUMN_BYTES, GROWTH)
+        super().__init__(spec, envelope)
+        # No flush could tell when a recovered filter has read a log as far as it had before.
+        self._varies = envelope.varies or (self.aligns and spec.input.logged)
+        # The version that repairs it may count its output differently.
+        self._varies |= envelope.on_error == "stop" and spec.durable and not spec.sequenced
+        is_special = spec.input.rereads or spec.input.shard or spec.siblings
+        self.is_plain = self._only_selects and not is_special
+        self.copies = envelope.copies
+
+
 class FanOutOperator(FilterOperator):
     """The operator of a fan-out. It sends a stream's end only to subscriptions that got events of
     that stream. Otherwise each device would cost a message for each subscription."""
 
     def on_open(
-        self, checkpointer: Checkpointer, outlet: Outlet
+        self, checkpointer: Checkpointer, inlet: Inlet, outlet: Outlet
     ) -> tuple[InputOrder, OutputPolicy]:
         outlet.ends_for_all = False
-        return super().on_open(checkpointer, outlet)
+        return super().on_open(checkpointer, inlet, outlet)
 
 
 class UnionOperator(FilterOperator):
@@ -327,7 +341,7 @@ class UnionOperator(FilterOperator):
         return True  # where a predicate raises, the subscriber's filter reports it
 
 
-class KeeperOperator(FilterOperator):
+class KeeperOperator(RunnerOperator):
     """The operator of a table's keeper, which takes a checkpoint after each piece of work."""
 
     has_code = False
@@ -337,7 +351,7 @@ class KeeperOperator(FilterOperator):
         checkpointer.commit()  # others read its checkpoints
 
 
-class SinkOperator(FilterOperator):
+class SinkOperator(RunnerOperator):
     """The operator of a sink, whose runner writes the events to another system."""
 
     has_code = False
@@ -355,7 +369,7 @@ class SinkOperator(FilterOperator):
         return tuple(b"" if at is None else as_array(at).astype("int64").tobytes() for at in known)
 
     def on_open(
-        self, checkpointer: Checkpointer, outlet: Outlet
+        self, checkpointer: Checkpointer, inlet: Inlet, outlet: Outlet
     ) -> tuple[InputOrder, OutputPolicy]:
         return InputOrder() if self.calls else SinkOrder(), OutputPolicy(checkpointer, outlet)
 
@@ -373,11 +387,12 @@ class SinkOperator(FilterOperator):
         return _spans(item for item in piece.items if isinstance(item, Chunk))
 
 
-class PartitionerOperator(FilterOperator):
+class PartitionerOperator(RunnerOperator):
     """The operator of a partitioner. Its runner chooses the streams of its output."""
 
     # The key groups share a piece, and each has a fixed cost for it.
     sizing = Sizing(most=3 * WORK_BYTES)
+    _may_call = False
 
     def __init__(self, spec: StageSpec, envelope: Envelope, role: roles.PartRole) -> None:
         super().__init__(spec, envelope)
@@ -388,7 +403,7 @@ class PartitionerOperator(FilterOperator):
         self.order = self.order or (RecordedOrder if envelope.shared else None)
 
     def on_open(
-        self, checkpointer: Checkpointer, outlet: Outlet
+        self, checkpointer: Checkpointer, inlet: Inlet, outlet: Outlet
     ) -> tuple[InputOrder, OutputPolicy]:
         outlet.rounds = RoundPace(WORK_SECONDS, GROWTH, 1 if self._is_sparse else math.inf)
         return InputOrder(), CutCommit(checkpointer, outlet, self._cuts, self._is_sparse)
@@ -416,7 +431,7 @@ class PartitionerOperator(FilterOperator):
         return found
 
 
-class KeyGroupOperator(FilterOperator):
+class KeyGroupOperator(RunnerOperator):
     """The operator of a key group. It runs the filter on parcels, and prefixes its output streams
     with the group's number."""
 
@@ -474,11 +489,11 @@ class KeyGroupOperator(FilterOperator):
         return [_renamed(item, self.prefix) for item in made]
 
 
-class MergerOperator(FilterOperator):
+class MergerOperator(RunnerOperator):
     """The operator of a merger, whose runner combines the answers of the key groups."""
 
     takes_parcels = True
-    has_code = False
+    has_code = _may_call = False
 
     def __init__(self, spec: StageSpec, envelope: Envelope, part: Part) -> None:
         super().__init__(spec, envelope)
@@ -488,7 +503,7 @@ class MergerOperator(FilterOperator):
         self._varies = envelope.varies
 
     def on_open(
-        self, checkpointer: Checkpointer, outlet: Outlet
+        self, checkpointer: Checkpointer, inlet: Inlet, outlet: Outlet
     ) -> tuple[InputOrder, OutputPolicy]:
         return MergerOrder(), OutputPolicy(checkpointer, outlet)
 

@@ -51,7 +51,7 @@ from activebroker.node.stage.table_pins import TablePins
 from activebroker.node.stage.termination import Termination, Then
 from activebroker.node.stage.time_order import TimeOrder
 from activebroker.node.stage.watermark_relay import WatermarkRelay
-from activebroker.protocol.ended_streams import ForgetInput
+from activebroker.protocol.ended_streams import ForgetInput, Streams
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.generations import Epoch
@@ -81,7 +81,7 @@ class Processor:
         self.operator = operator_for(spec)
         checkpointer = kept or Checkpointer(spec, inlet, outlet, self.operator.checkpoints)
         self.checkpointer, self.recovery = checkpointer, checkpointer.recovery
-        self.order, self.output = self.operator.on_open(checkpointer, outlet)
+        self.order, self.output = self.operator.on_open(checkpointer, inlet, outlet)
         self.handover = Handover(inlet, inbox, outlet, checkpointer)
         self.changer = FilterChanger(inlet, inbox, outlet, checkpointer, self.scheduler)
         self.replay = LetterReplay(spec, checkpointer, outlet)
@@ -422,7 +422,7 @@ class Processor:
         resumes, self.handover.resumes = self.handover.resumes, False
         is_due = self.checkpointer.due and self.scheduler.allows(StageTask.CHECKPOINT)
         if is_due and not (resumes and self.inbox) and not self._ends_next():
-            ended_streams.before_checkpoint(self)
+            self._before_checkpoint()
             self.checkpointer.begin()
             if not self.operator.stateless and not self.recovery.fails:
                 self.scheduler.enter(StageState.SNAPSHOTTING)
@@ -431,6 +431,18 @@ class Processor:
                 return SnapshotStage(self.spec.id, known, completes=self.changer.is_drained)
             self._save({})
         return None
+
+    def forget_later(self, order: ForgetInput) -> None:
+        """Drop the offsets of ended streams with the next checkpoint, which is due at once."""
+        self.ended_streams = order
+        self.checkpointer.schedule.force()
+
+    def _before_checkpoint(self) -> None:
+        ended_streams.before_checkpoint(self)
+
+    def forget_output(self, streams: Streams) -> None:
+        """Drop the subscribers' records of ended streams."""
+        self.outlet.forget_streams(streams)
 
     def _ends_next(self) -> bool:
         """Whether the next item is a stream's end that can be taken before a due checkpoint.

@@ -37,7 +37,6 @@ from activebroker.node.stage.logs.store_log_processor import StoreLogProcessor
 from activebroker.node.stage.processor import Processor
 from activebroker.node.stage.states import StageState
 from activebroker.protocol.flows import FlowEnded, FlowOpened, Mark
-from activebroker.protocol.roles import LogRole
 from activebroker.protocol.sharing import JoinHome
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 from activebroker.protocol.stage_spec import StageSpec
@@ -65,6 +64,8 @@ class LogHealth(Protocol):
     trouble: str
 
     @property
+    def path(self) -> str: ...
+    @property
     def problem(self) -> str: ...
 
 
@@ -78,8 +79,8 @@ class Stage:
         self, port: Port, spec: StageSpec, inlet: Inlet, outlet: Outlet, kept: Checkpointer | None
     ) -> None:
         self.log: LogHealth | None = None
-        if isinstance(outlet, LogOutlet) and isinstance(role := spec.role, LogRole):
-            kind = StoreLogProcessor if role.log.in_store else LogProcessor
+        if isinstance(outlet, LogOutlet):
+            kind = StoreLogProcessor if spec.role.in_store else LogProcessor
             self.processor: Processor = (log := kind(spec, inlet, outlet))
             self.log = log
         else:

@@ -12,11 +12,9 @@ from activebroker.node.stage.folds import FoldedStage
 from activebroker.node.stage.logs.log_processor import LogProcessor
 from activebroker.node.stage.processor import Processor
 from activebroker.node.stage.stage import Stage
-from activebroker.protocol.roles import PartRole
 from activebroker.protocol.status import StageStatus
 from activebroker.protocol.totals import OTHER, Counts, FilterTotals, LogTotals
 from activebroker.runners.partitioned.parcels import first_time
-from activebroker.runners.partitioned.part import KEY_GROUP
 
 
 def status_of(stage: Stage | FoldedStage, block_sizes: Mapping[str, int]) -> StageStatus:
@@ -121,8 +119,7 @@ def _log_totals(stage: LogProcessor) -> LogTotals:
 def _oldest(stage: Processor) -> float | None:
     """The publication time of the oldest waiting event. A key group's parcel has that of its
     round's last event, and counts until it is done."""
-    role = stage.spec.role
-    if isinstance(role, PartRole) and role.part.role == KEY_GROUP:
+    if stage.spec.role.key_group:
         return first_time(each.batch for _, each in stage.unfinished if isinstance(each, Chunk))
     first = next((each.batch for each in stage.inbox.chunks() if len(each.batch)), None)
     return None if first is None else int(first.times[0]) / 1e9 or None

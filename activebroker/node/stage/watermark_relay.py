@@ -22,10 +22,7 @@ from activebroker.node.stage.scheduler import Scheduler
 from activebroker.node.stage.states import StageState
 from activebroker.node.stage.termination import Termination
 from activebroker.protocol.flows import WatermarksWanted
-from activebroker.protocol.roles import PartRole
 from activebroker.protocol.stage_spec import StageSpec
-from activebroker.runners.partitioned.parcels import group_and_supplier
-from activebroker.runners.partitioned.part import MERGER
 
 
 class RelayedStage(Protocol):
@@ -108,7 +105,7 @@ class WatermarkRelay:
             self.take(stage)
         if stage.scheduler.allows(StageTask.SETTLE):
             outlet.watchers.latest = (
-                _announced(stage)
+                _announced(stage.order)
                 if operator.reorders
                 else operator.copies.carry(self._passing(stage.inlet), operator.prefix)
             )
@@ -119,11 +116,7 @@ class WatermarkRelay:
         return chain(self._taken.values(), *self._of_streams.values())
 
 
-def _announced(stage: RelayedStage) -> Watermarks:
+def _announced(order: InputOrder) -> Watermarks:
     """Return the output watermarks of a stage that reorders its input or, without any, the
     suppliers that it or its filter's partitioner has sidelined."""
-    standing, role = stage.order.standing, stage.spec.role
-    names = set(standing.sidelined)
-    if isinstance(role, PartRole) and role.part.role == MERGER:
-        names = {group_and_supplier(name)[1] for name in stage.order.sidelined_above}
-    return standing.output or tuple(map(FieldWatermark.sidelining, sorted(names)))
+    return order.standing.output or tuple(map(FieldWatermark.sidelining, sorted(order.sidelined)))

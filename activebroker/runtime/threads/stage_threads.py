@@ -42,12 +42,10 @@ from activebroker.protocol.requests import VersionsDiffer
 from activebroker.protocol.roles import (
     FilterRole,
     LogRole,
-    PartRole,
     SinkRole,
 )
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.records.turns import turn
-from activebroker.runners.partitioned.part import KEY_GROUP
 from activebroker.runtime.connectors.sink_target import opens_at_once
 from activebroker.runtime.threads.actor_queue import ActorQueue
 from activebroker.runtime.threads.crash_record import CrashRecord, Deaths, mark_of
@@ -135,7 +133,7 @@ class StageThreads:
         else:
             executor = Supervisor(spec, seat, self._store)
         carry_out = partial(marked, guarded(executor.carry_out, spec, self._store, self._key))
-        is_group = isinstance(spec.role, PartRole) and spec.role.part.role == KEY_GROUP
+        is_group = spec.role.key_group is not None
         is_group |= spec.input.shard is not None and isinstance(spec.role, FilterRole)
         actor = self._actor if is_group and spec.envelope and not spec.envelope.calls else None
         worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post, actor)
@@ -334,7 +332,7 @@ class _StageStrand:
         self.seat, self.actor = seat, actor
         self.strand = POOL.strand() if actor is None else actor.strand
         role = executor.spec.role
-        self.uses_store = isinstance(role, LogRole) and role.log.in_store
+        self.uses_store = role.in_store
         self.strand.waits |= self.uses_store
         if actor is not None:
             actor.stages.add(executor.spec.id)
@@ -348,7 +346,7 @@ class _StageStrand:
         spec, first = self.executor.spec, next(iter(work.items), "")
         if isinstance(first, str) or first.type.whole is not JSON or self.seat is not None:
             return False
-        envelope = spec.envelope if isinstance(spec.role, FilterRole) else None
+        envelope = spec.whole_filter
         return envelope is not None and envelope.on_columns
 
     def do(self, task: Task, work: Work | None = None) -> None:

@@ -77,6 +77,10 @@ class LogProcessor(Processor):
         self.checkpointer.schedule.urge()  # a log covers only what it has stored
 
     @property
+    def path(self) -> str:
+        return self._log.path
+
+    @property
     def problem(self) -> str:
         """A message that says why the log takes no events now; empty if it takes them."""
         return self.trouble
@@ -278,6 +282,16 @@ class LogProcessor(Processor):
         items = tuple(map(self._on_disk, self.piece.items))
         self._tombstones = self._take_tombstones()
         return AppendLog(self.spec.id, (*items, *self._tombstones), self.outlet.is_held)
+
+    def forget_later(self, order: ForgetInput) -> None:
+        """Drop the offsets of ended streams with the next events; see `_take_tombstones`."""
+        self.ended_streams = order
+
+    def _before_checkpoint(self) -> None:
+        """Keep ended streams until their tombstones are written."""
+
+    def forget_output(self, streams: Streams) -> None:
+        """Leave the readers' records: they learn of ended streams from the log."""
 
     def _take_tombstones(self) -> list[StreamEnded]:
         """Return the tombstones of forgotten streams, after their mark. They are written only after
