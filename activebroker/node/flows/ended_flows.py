@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from activebroker.node.flows.in_flow import InFlow
+from activebroker.node.flows.in_flow import Holes, InFlow
 from activebroker.protocol.ended_streams import Streams
 
 
@@ -20,14 +20,13 @@ class EndedFlows:
         self.finished: set[int] = set()  # no other flow follows these
         self.lost: set[int] = set()
         self.released: dict[int, None] = {}  # outlets that will be replaced
-        # Outlets whose flows were lost and not replaced yet; those of relays with their supplier.
-        self.holes: dict[int, str | None] = {}
+        self.holes: Holes = {}  # those that were not replaced yet
         # The flows that were one supplier's, by its name: (stream, flow, source).
         self._past: dict[str, list[tuple[int, int, str]]] = {}
-        # Flows that ended unfinished, each with whether it `recovers`: by source, and those whose
+        # Flows that ended unfinished, each with its `holes`: by source, and those whose
         # source is gone. A node that departs ends flows on which the directory may still count.
-        self._unfinished: dict[str, dict[int, bool]] = {}
-        self._forsaken: dict[int, bool] = {}
+        self._unfinished: dict[str, dict[int, Holes]] = {}
+        self._forsaken: dict[int, Holes] = {}
 
     def are_all_over(self, flows: frozenset[int]) -> bool:
         """Whether none of these flows, and no successor of one, can bring anything more."""
@@ -48,7 +47,7 @@ class EndedFlows:
         if is_finished:
             self.finished.add(flow.id)
         elif not flow.lost:
-            self._unfinished.setdefault(flow.source, {})[flow.id] = flow.recovers
+            self._unfinished.setdefault(flow.source, {})[flow.id] = flow.holes()
 
     def release(self, outlet: int) -> None:
         """Record that an outlet will be replaced."""

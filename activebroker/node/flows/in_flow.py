@@ -1,28 +1,34 @@
-"""An inlet's record of one flow."""
+"""An inlet's record of one flow. Its class says what happens if the flow's sender is lost.
+
+the flow comes from          `InFlow`: nothing follows        `RecoverableFlow`: another resends
+one supplier's stream        the supplier itself              a relay
+a stage's output             a filter at its suppliers        a filter or a log at its own place
+"""
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
 
-from activebroker.node.flows.overlaps import Counted
+from activebroker.matching import Chunk
 from activebroker.node.flows.window import Window
-from activebroker.protocol.flows import FlowEnded, Jumped, Mark, Vouch
-from activebroker.protocol.specs import Offset
+from activebroker.protocol.flows import FlowEnded, Jumped, Mark, StreamEnded, Vouch
+from activebroker.protocol.specs import NOWHERE, Offset
 
+Counted = Chunk | StreamEnded  # the items that have offsets
 Item = Counted | Mark | FlowEnded
+Holes = dict[int, str | None]  # outlets whose flows were lost; those of relays with their supplier
 
 
 @dataclass(slots=True)
 class InFlow(Window):
-    """The receiving end of a flow."""
+    """The receiving end of a flow. Its sender is not replaced if it is lost."""
 
     id: int
     source: str  # node
     outlet: int
     after: frozenset[int]  # the flows whose end it still waits for
     supplier: str | None = None  # None if it comes from a filter
-    recovers: bool = False  # it comes from a filter that is replaced if it is lost
     by_seq: bool = False  # its offsets are sequence numbers
     vouch: Vouch | None = None
     is_awaited: bool = False  # its sender waits for acknowledgements
@@ -41,3 +47,58 @@ class InFlow(Window):
     def all_here(self) -> bool:
         """Whether the flow is held and its end marker has arrived."""
         return bool(self.held) and isinstance(self.held[-1], FlowEnded)
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether a supplier sends it itself."""
+        return self.supplier is not None
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether its sender's stage has checked the streams across restarts, so that repeated
+        batches are dropped and gaps are reported upstream."""
+        return False
+
+    @property
+    def knows_start(self) -> bool:
+        """Whether its opening says where its stream begins for this inlet."""
+        return True
+
+    def holes(self) -> Holes:
+        """Return what the inlet lacks if the sender is lost, until another takes its place."""
+        return {}
+
+    def reached_by_repeat(self, upto: Offset) -> Offset:
+        """Return the offset that the inlet reaches with a chunk whose rows it has had, and which
+        ends later, at `upto`."""
+        return NOWHERE
+
+
+@dataclass(slots=True)
+class RecoverableFlow(InFlow):
+    """A flow from a stage that is restarted elsewhere if it is lost, and then sends again."""
+
+    @property
+    def is_direct(self) -> bool:
+        return False
+
+    @property
+    def is_checked(self) -> bool:
+        return self.supplier is None  # a relay leaves that to its subscribers
+
+    @property
+    def knows_start(self) -> bool:
+        # A relay does not know where the stream began for a subscriber that was handed over to it.
+        # The flow that it follows does, and may open later.
+        return not self.after
+
+    def holes(self) -> Holes:
+        return {self.outlet: self.supplier}
+
+    def reached_by_repeat(self, upto: Offset) -> Offset:
+        return upto  # a relay awaits the acknowledgement of this offset
+
+
+def flow_class(recovers: bool) -> type[InFlow]:
+    """Return the class for a flow, given whether its sender is replaced if it is lost."""
+    return RecoverableFlow if recovers else InFlow

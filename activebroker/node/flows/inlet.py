@@ -20,8 +20,8 @@ from activebroker.matching import Chunk
 from activebroker.node.flows.continuity import Continuity
 from activebroker.node.flows.credit import CreditAdvances
 from activebroker.node.flows.ended_flows import EndedFlows
-from activebroker.node.flows.in_flow import InFlow, Item
-from activebroker.node.flows.overlaps import Counted, Overlaps, first_offset
+from activebroker.node.flows.in_flow import Counted, InFlow, Item, flow_class
+from activebroker.node.flows.overlaps import Overlaps, first_offset
 from activebroker.node.flows.overlaps import supplier_of as supplier_of
 from activebroker.node.flows.stream_bounds import StreamEnds, StreamStarts
 from activebroker.node.flows.subscription_switch import Switch
@@ -147,8 +147,8 @@ class Inlet:
             self.starts.announce(supplier, outlet)
         if flow not in self.flows and not self.ended.is_over(flow, outlet):
             self._awaits_end(supplier)
-            self.flows[flow] = InFlow(
-                flow, source, outlet, _EMPTY, supplier, recovers=recovers, begun=False
+            self.flows[flow] = flow_class(recovers)(
+                flow, source, outlet, _EMPTY, supplier, begun=False
             )
 
     def opened(self, opened: FlowOpened, source: str) -> None:
@@ -158,7 +158,7 @@ class Inlet:
         self.passing = None
         if outlet in self.ended.released:
             return
-        flow = self.flows[id] = InFlow(id, source, outlet, _EMPTY, supplier, opened.recovers)
+        flow = self.flows[id] = flow_class(opened.recovers)(id, source, outlet, _EMPTY, supplier)
         flow.window, flow.elastic, flow.vouch = opened.window, opened.elastic, opened.vouch
         flow.by_seq = (
             supplier is not None or opened.rereads or bool(flow.vouch and flow.vouch.by_seq)
@@ -178,9 +178,7 @@ class Inlet:
         flow.start = opened.begins, opened.began
         if opened.begins is None or opened.began is None:  # else it has served this subscriber
             flow.so_far = opened.so_far
-        # A relay does not know where the stream began for a subscriber that was handed over to it.
-        # The flow that it follows does, and may open later.
-        starts = not (flow.recovers and flow.after)
+        starts = flow.knows_start
         if self.on_hold and id != self.catch_up:
             flow.after, starts = flow.after | {HOLD}, False
         if opened.follows:  # not those that were made later: they may follow this one
@@ -291,8 +289,7 @@ class Inlet:
             if flow.all_here:
                 continue
             flow.lost = True
-            if flow.recovers:
-                self.ended.holes[flow.outlet] = flow.supplier
+            self.ended.holes |= flow.holes()
             free += self.arrived(flow.id, FlowEnded(flow.id, self.id))
         return free
 
@@ -315,7 +312,7 @@ class Inlet:
         """Check that a flow continues where its predecessors have ended."""
         name = flow.supplier
         if flow.vouch is not None:
-            is_owed, has_returned = name is not None or not flow.recovers, flow.start[0] is not None
+            is_owed, has_returned = not flow.is_checked, flow.start[0] is not None
             self.continuity.join(_own(flow, flow.vouch), is_owed, has_returned=has_returned)
         if name and flow.so_far and self.starts.resumes(name, flow.so_far):
             self.took({name: flow.so_far})
@@ -341,7 +338,7 @@ class Inlet:
             self.overlaps.receive(supplier, since := self.starts.since[supplier])
             self.continuity.begun.since[supplier] = since
             return
-        if not flow.recovers:
+        if flow.is_direct:
             self.ended.supplier_returned(supplier)
         if self.is_subscription and began and began[0] == begins[0] and not flow.is_successor:
             # What is sent again before that was for others, unless only the relay began there.

@@ -2,25 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from activebroker.core.streams import suffix_of
 from activebroker.matching import COUNTED, Chunk, split
+from activebroker.node.flows.in_flow import Counted, InFlow
 from activebroker.protocol.ended_streams import Streams
-from activebroker.protocol.flows import StreamEnded, Vouch
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
-
-Counted = Chunk | StreamEnded  # the items that have offsets
-
-
-class FlowTerms(Protocol):
-    """What a flow has said about its offsets; see `InFlow`."""
-
-    supplier: str | None
-    recovers: bool
-    by_seq: bool
-    vouch: Vouch | None
 
 
 class Overlaps:
@@ -48,7 +35,7 @@ class Overlaps:
         self._batches = {name: at for name, at in offsets.items() if is_numbered(at)}
         self._unsaved.update(self._batches)
 
-    def split(self, flow: FlowTerms, item: Counted) -> tuple[Counted | None, Counted | None]:
+    def split(self, flow: InFlow, item: Counted) -> tuple[Counted | None, Counted | None]:
         """Return the repeated part and the new part of an item; None for an empty part."""
         name, upto = supplier_of(item), item.upto
         if is_numbered(upto) and self._has_batch(flow, name, upto):
@@ -64,8 +51,8 @@ class Overlaps:
         if not (isinstance(item, Chunk) and has_offsets and had > first_offset(item, flow.by_seq)):
             return None, item
         known, new = split(item, had, flow.by_seq and not suffix_of(name))
-        if new is None and flow.recovers:  # a relay awaits the acknowledgement of this offset
-            self.receive(name, max(upto, self._received[name]))
+        if new is None:
+            self.receive(name, max(flow.reached_by_repeat(upto), self._received[name]))
         return known, new
 
     def forget(self, streams: Streams) -> None:
@@ -73,14 +60,14 @@ class Overlaps:
             if self._displaced[name][0] <= streams[name]:
                 del self._displaced[name]
 
-    def _has_batch(self, flow: FlowTerms, name: str, upto: Offset) -> bool:
+    def _has_batch(self, flow: InFlow, name: str, upto: Offset) -> bool:
         """Whether an item of a numbered batch has already come with an earlier attempt.
 
         An upstream log or recoverable filter drops such repeats itself, except those of batches
         from before the filter left its supplier.
         """
         had = self._received.get(name) or self._batches.get(name, NOWHERE)
-        may_repeat = flow.supplier is not None or not flow.recovers
+        may_repeat = not flow.is_checked
         if (may_repeat or name in self._unsaved) and is_numbered(had) and upto <= had:
             self._received[name] = had  # also if it came to the node before: this one acknowledges
             return True

@@ -32,7 +32,7 @@ class WaitingOutlets:
         if subscriber:
             self.waiting[flow.outlet] = flow.source, subscriber
             self.leaving.pop(flow.outlet, None)
-        if flow.supplier is not None and not flow.recovers:
+        if flow.is_direct:
             if len(self._own_flows) > 2 * len(self._flows):
                 self._own_flows = {o: f for o, f in self._own_flows.items() if f.id in self._flows}
             self._own_flows[flow.outlet] = flow
