@@ -165,7 +165,7 @@ class Stages:
         self._plane.awake.pop(id, None)
         self._plane.watched.pop(id, None)
         stage.close(self.receipts)
-        if stage.recovery.recovers and stage.recovery.began_unsaved:
+        if stage.recovery.is_leaving_suppliers:
             self.handed_over[stage.spec.channel] = None
         self._tell_end(id, TAKEN_DOWN)
         self.holds.forget(id)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable, Sequence
-from itertools import chain
 from typing import Literal
 
 from msgspec import structs
@@ -16,7 +15,7 @@ from msgspec import structs
 from activebroker.core import coverage
 from activebroker.core.errors import Cause, FilterStopped, flatten
 from activebroker.core.limits import FIRST_CREDIT_BYTES
-from activebroker.core.streams import WITHOUT_INPUT, supplier_in
+from activebroker.core.streams import supplier_in
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import Chunk
 from activebroker.node.context import NodeContext
@@ -35,7 +34,7 @@ from activebroker.node.stage.checkpoints.epochs import across_epochs
 from activebroker.node.stage.checkpoints.output_commit import OutputCommit
 from activebroker.node.stage.checkpoints.shared_replica import SharedReplica
 from activebroker.node.stage.counters import StageCounters
-from activebroker.node.stage.dead_letters.outbox import LetterOutbox, Lost, lost_in
+from activebroker.node.stage.dead_letters.outbox import LetterOutbox, lost_in
 from activebroker.node.stage.dead_letters.replay import LetterReplay, as_published
 from activebroker.node.stage.hooks import InterceptHooks
 from activebroker.node.stage.inbox import Item, StageInbox, size_of
@@ -648,21 +647,13 @@ class Processor:
         if lost or unnamed:
             if self.recovery.spooled:  # after a restart, a later version may get these events
                 self._commit_from_now()
-            taken = (self.piece.upto or self._without_input(lost)) if self.recovery.recovers else {}
+            taken = checkpointer.covering(self.piece.upto, (each.supplier for each, _ in lost))
             overtaken = not (self.output.commits or self.operator.reorders or result.stopped)
             self.outbox.add(lost, unnamed, checkpointer.inputs, taken, overtaken)
             self.outbox.batches.update(n for n, at in self.piece.upto.items() if is_numbered(at))
             self.counters.lost(len(lost) + unnamed, result.late)
             self.checkpointer.note_letters()
         return result
-
-    def _without_input(self, lost: list[Lost]) -> Offsets:
-        """Return an artificial offset for the failures of a run without input, so that the next
-        checkpoint covers them."""
-        inputs, (stream, count) = self.checkpointer.inputs, self.checkpointer.failures
-        self.checkpointer.failures = at = stream, count + 1
-        own = (failure.supplier for failure, _ in lost if failure.supplier in inputs)
-        return {next(chain(own, inputs)) + WITHOUT_INPUT: at} if inputs else {}
 
     def _is_outdated(self, item: Item) -> bool:
         """Whether an item of the end hook's output has to be dropped; see `Termination.lags`. If

@@ -17,7 +17,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
+from itertools import chain
 
+from activebroker.core.streams import WITHOUT_INPUT
 from activebroker.filters.shared import Update
 from activebroker.node.flows.inlet import Inlet
 from activebroker.node.flows.outlet import Outlet
@@ -26,7 +28,7 @@ from activebroker.node.stage.activity import INPUT, UNREPEATABLE, StageActivity,
 from activebroker.node.stage.checkpoints.acknowledger import InputAcknowledger
 from activebroker.node.stage.checkpoints.contents import CheckpointDelta, LastSnapshot
 from activebroker.node.stage.checkpoints.haste import CheckpointHaste
-from activebroker.node.stage.checkpoints.recovery import StageRecovery
+from activebroker.node.stage.checkpoints.recovery import recovery_for
 from activebroker.node.stage.checkpoints.schedule import CheckpointSchedule, CheckpointTerms
 from activebroker.protocol.ended_streams import Streams, discard
 from activebroker.protocol.letters import Replayed
@@ -49,7 +51,7 @@ class Checkpointer(StageActivity):
     def __init__(
         self, spec: StageSpec, inlet: Inlet, outlet: Outlet, terms: CheckpointTerms
     ) -> None:
-        self.recovery = StageRecovery(spec, inlet)
+        self.recovery = recovery_for(spec, inlet)
         self.schedule = CheckpointSchedule(spec, terms)
         self.haste = CheckpointHaste()
         self.delta, self.snapshot = CheckpointDelta(), LastSnapshot()
@@ -191,6 +193,21 @@ class Checkpointer(StageActivity):
         """Note that there are new dead letters, which count as stored with the next checkpoint."""
         self._for_letters = 1 if self.state is CheckpointState.IDLE else 2
 
+    def covering(self, upto: Offsets, suppliers: Iterable[str]) -> Offsets:
+        """Return the offsets with which a checkpoint covers a run's failures; none if the stage
+        takes no checkpoints. The run has reached `upto`, and failed on events of `suppliers`.
+
+        A run without input gets an artificial offset, so that the next checkpoint covers it.
+        """
+        if not self.recovery.recovers:
+            return {}
+        if upto:
+            return upto
+        inputs, (stream, count) = self.inputs, self.failures
+        self.failures = at = stream, count + 1
+        own = (name for name in suppliers if name in inputs)
+        return {next(chain(own, inputs)) + WITHOUT_INPUT: at} if inputs else {}
+
     @property
     def follows_letters(self) -> bool:
         return self._for_letters > 0
@@ -198,7 +215,7 @@ class Checkpointer(StageActivity):
     @blocks(StageTask.SLEEP)
     def active(self) -> bool:
         """There is new input, so the timer for periodic checkpoints has to run."""
-        return self.recovery.recovers and self._has_use and self.schedule.uncovered > 0
+        return self._has_use and self.schedule.uncovered > 0
 
     @property
     def is_behind(self) -> bool:
@@ -213,13 +230,16 @@ class Checkpointer(StageActivity):
 
     @property
     def _has_use(self) -> bool:
+        """Whether the stage takes checkpoints, and anyone waits for the next."""
+        if not self.recovery.recovers:
+            return False
         is_awaited = self.recovery.wanted or self.schedule.is_forced or self._inlet.sources.waiting
         return bool(is_awaited) or self.holds
 
     @property
     def due(self) -> bool:
         """Whether the next piece of work is to be a snapshot."""
-        if not self.recovery.recovers or not self._has_use or self.is_unavailable:
+        if not self._has_use or self.is_unavailable:
             return False
         return self.schedule.is_urged or self.schedule.is_time
 

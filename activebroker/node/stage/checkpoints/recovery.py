@@ -4,6 +4,8 @@ the stage                      its checkpoints                       if its node
 at a place of its own          at the directory                      it continues elsewhere
 at a device with a spool       in the spool                          it restarts with the device
 at other suppliers             none; at the directory during a move  it is lost with them
+
+Each row has a class: `StageRecovery`, `SpoolRecovery` and `SupplierRecovery`.
 """
 
 from __future__ import annotations
@@ -13,14 +15,17 @@ from activebroker.protocol.stage_spec import StageSpec
 
 
 class StageRecovery:
-    """Answers what becomes of a stage, and of its output, if its node is lost."""
+    """Answers what becomes of a stage, and of its output, if its node is lost. This class is for a
+    stage at a place of its own."""
 
-    __slots__ = "_from_start", "_inlet", "fails", "is_durable", "recovers", "spooled", "wanted"
+    __slots__ = "_inlet", "fails", "is_durable", "recovers", "wanted"
+
+    spooled = False
+    began_unsaved = False  # it was deployed without checkpoints, to be lost with its suppliers
 
     def __init__(self, spec: StageSpec, inlet: Inlet) -> None:
-        self.spooled = bool(spec.spooled)
         self.is_durable = spec.durable  # each checkpoint is a write to data directories
-        self.recovers = self._from_start = spec.recovers or self.spooled  # it takes checkpoints
+        self.recovers = not self.began_unsaved  # it takes checkpoints
         self.wanted = False  # a move waits for the first checkpoint
         self.fails = False  # its state cannot be snapshotted: elsewhere it would start afresh
         self._inlet = inlet
@@ -42,28 +47,52 @@ class StageRecovery:
         return self.recovers and not self.wanted
 
     @property
+    def is_leaving_suppliers(self) -> bool:
+        """Whether it takes checkpoints only because it moves away from its suppliers."""
+        return self.recovers and self.began_unsaved
+
+    @property
     def continues_elsewhere(self) -> bool:
         """Whether another node would replace it."""
-        return self.recovers and not self.spooled
+        return self.recovers
 
     @property
     def repeats_output(self) -> bool:
-        """Whether output that is lost with the node would be sent again. A filter that is only
-        leaving its suppliers does not count."""
-        return self.spooled or (self._from_start and self.recovers)
-
-    @property
-    def began_unsaved(self) -> bool:
-        """Whether it was deployed without checkpoints, and so to be lost with its suppliers."""
-        return not self._from_start
+        """Whether output that is lost with the node would be sent again."""
+        return self.recovers
 
     @property
     def restarts_from_disk(self) -> bool:
         """Whether its checkpoint, in a spool or a data directory, may be all that a restart has."""
-        return self.spooled or (self.is_durable and self.recovers)
+        return self.is_durable and self.recovers
 
     @property
     def can_be_repaired(self) -> bool:
         """Whether the filter, once stopped, could resume from a checkpoint in a data directory, and
         no move waits for one."""
-        return self.is_durable and self.in_use and not (self.spooled or self.wanted)
+        return self.is_durable and self.in_use and not self.wanted
+
+
+class SpoolRecovery(StageRecovery):
+    """The recovery of a stage at a device, which restarts with the device from its spool."""
+
+    __slots__ = ()
+
+    spooled = repeats_output = restarts_from_disk = True
+    continues_elsewhere = can_be_repaired = False
+
+
+class SupplierRecovery(StageRecovery):
+    """The recovery of a stage at suppliers without a spool, which takes checkpoints only while it
+    leaves them."""
+
+    __slots__ = ()
+
+    began_unsaved = True
+    repeats_output = False  # even while it leaves them
+
+
+def recovery_for(spec: StageSpec, inlet: Inlet) -> StageRecovery:
+    if spec.spooled:
+        return SpoolRecovery(spec, inlet)
+    return (StageRecovery if spec.recovers else SupplierRecovery)(spec, inlet)
