@@ -10,6 +10,7 @@ import msgspec
 from activebroker.events import Batch
 from activebroker.filters.event_time.output_watermark import Disorder
 from activebroker.filters.event_time.progress import is_progress
+from activebroker.matching.offset_kinds import OffsetKind, offset_kind
 from activebroker.protocol.roles import FilterRole, PartRole, RelayRole, Role
 from activebroker.protocol.specs import Checkpoint, Horizon, Offsets, is_foreign
 from activebroker.runners.loans import is_results
@@ -42,6 +43,10 @@ class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):
     disorder: tuple[Disorder, ...] = ()
     shard: Shard | None = None  # the stage drops the rows of other shards, if it is sent any
     rereads: bool = False  # it may run at a reader, which commits what has passed it
+
+    @property
+    def offset_kind(self) -> OffsetKind:
+        return offset_kind(self.sequenced)
 
 
 class Savepoint(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ from activebroker.core.streams import suffix_of
 from activebroker.core.timeouts import PROGRESS_INTERVAL
 from activebroker.events import Batch
 from activebroker.filters.event_time.progress import events_in
-from activebroker.matching import COUNTED, Chunk, Interest
+from activebroker.matching import Chunk, Interest
 from activebroker.matching.rights import redacted
 from activebroker.node.dataplane.acknowledgements import Syncs
 from activebroker.node.dataplane.holds import Holds
@@ -547,7 +547,7 @@ class Outlets:
                 return
             item = structs.replace(item, upto=None)
         if spec.cuts and isinstance(item, Chunk):
-            item = with_counts(item, self._plane.outlets[spec.outlet].by_seq)
+            item = with_counts(item, self._plane.outlets[spec.outlet].offset_kind)
         if spec.target == self._context.here:
             self._plane.under_way.append(Arrival(spec.inlet, spec.id, item))
             return
@@ -684,7 +684,7 @@ def _shipment(outlet: Outlet, chunk: Chunk, kind: tuple[str, bool | None] = ("",
     Only flows of one `kind` share a shipment. They have the same right, since their inlets share
     its memory. And all of them have the positions of a log, or are `with_counts`, or have neither.
     """
-    by_seq = outlet.by_seq and chunk.upto[1] < COUNTED
+    by_seq = outlet.offset_kind.is_seq(chunk.upto)
     origin = chunk.origin if by_seq and chunk.positions is None else None
     batch = origin or outlet.id, chunk.upto, chunk.batch.supplier, chunk.batch.type, kind
     return Shipment(batch, by_seq, outlet.supplier is not None, [])

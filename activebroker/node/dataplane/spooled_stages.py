@@ -207,7 +207,7 @@ class SpooledStages(dict[int, _Spooled]):
             start = max(inputs.get(name, NOWHERE), (at[0], 0))
             gap = partial(GapRecord, stage.spec.channel, Cause.FILTER_CHANGED.value, name)
             if not stage.outlet.numbering.is_sequence_number(at):
-                first = start[1] if stage.spec.input.sequenced and start[1] < COUNTED else 0
+                first = start[1] if stage.spec.input.offset_kind.is_seq(start) else 0
                 self._report(gap(first), gap(first, repeated=True))
             elif at > start:
                 least = min(each.since.get(name, NOWHERE) for each in subscribers)

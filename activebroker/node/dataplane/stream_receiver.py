@@ -15,13 +15,13 @@ from operator import itemgetter
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.core.names import interned
 from activebroker.matching import COUNTED, Chunk
+from activebroker.matching.offset_kinds import COUNTS, SEQUENCE_NUMBERS
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.dataplane.stream_sender import Drafts, FoldedRows, StreamSender, is_shareable
 from activebroker.node.effects import DeliverShared
 from activebroker.node.flows.in_flow import InFlow
 from activebroker.node.flows.inlet import Inlet
 from activebroker.node.flows.outlet import Outlet
-from activebroker.node.flows.overlaps import first_offset
 from activebroker.node.flows.shared_batch import To
 from activebroker.node.flows.window import STEPS
 from activebroker.node.stage import folds
@@ -155,7 +155,7 @@ class StreamReceiver:
         supplier, shares, count = interned(events.supplier), events.shares, receipt.head.shares
         effect = DeliverShared(ticket, self._context.registry.renew(whole.batch), [], [])
         drafts, end, has_stages = Drafts(whole), whole.upto, bool(stages)
-        start, begin = (end[0], 0), min(first_offset(whole, by_seq) for by_seq in (False, True))
+        start, begin = (end[0], 0), min(COUNTS.before(whole), SEQUENCE_NUMBERS.before(whole))
         # In one pass of their own, the cache misses of these look-ups overlap.
         found = list(map(inlets.get, map(itemgetter(1), to)))
         for (key, number), inlet in zip(to.items(), found, strict=True):

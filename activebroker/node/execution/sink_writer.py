@@ -27,7 +27,7 @@ from activebroker.events import Batch, sketch
 from activebroker.events.small_batch import Ints
 from activebroker.filters.call_options import Offer
 from activebroker.filters.event_time.alignment import Standing
-from activebroker.matching import COUNTED, Chunk, split
+from activebroker.matching import Chunk
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets, later
 from activebroker.protocol.stage_spec import StageSpec
@@ -249,15 +249,13 @@ class SinkWriter:
         suppliers continue.
         """
         spec, at = self._spec, mark.offsets[name]
+        is_seq = spec.input.offset_kind.is_seq(at)
         if mark.writer < spec.input.restore_era:  # only suppliers' sequence numbers still hold
-            is_told = self._is_seq(at) or name in mark.seqs or is_numbered(at)
+            is_told = is_seq or name in mark.seqs or is_numbered(at)
             return is_told and not spec.input.renumbered
         is_same_fabric = self._is_of_this_fabric(mark)
         is_repeated = (spec.input.logged and not spec.input.varies) or is_numbered(at)
-        return is_same_fabric or is_repeated or self._is_seq(at)
-
-    def _is_seq(self, at: Offset) -> bool:
-        return self._spec.input.sequenced and at[1] < COUNTED
+        return is_same_fabric or is_repeated or is_seq
 
     def _is_of_this_fabric(self, mark: Mark) -> bool:
         return self._spec.durable or mark.writer > self._spec.stream - self._spec.id
@@ -267,14 +265,15 @@ class SinkWriter:
         if span is None or (had := self._had.get(span[0])) is None:
             return batch
         name, chunk = span[0], Chunk(batch, True, span[1], None, rows)
-        old, new = split(chunk, had, self._spec.input.sequenced)
+        kind = self._spec.input.offset_kind
+        old, new = kind.split(chunk, had)
         stream, highest = self._seqs.get(name, NOWHERE)
         may_differ = not self._spec.durable or stream < self._spec.input.restore_era
         if may_differ and old is not None and name in self._seqs and stream == chunk.upto[0]:
             if (is_later := old.batch.seqs > highest).any():
                 self._warn("has made less output than before. The sink continues with new events")
                 first = int(is_later.argmax())
-                counts = batch.seqs if self._is_seq(chunk.upto) else chunk.rows
+                counts = kind.of_rows(chunk)
                 self._had[name], self._has_told = (stream, int(counts[first])), False
                 self._awaited.discard(name)
                 return batch.slice(first, len(batch) - first)

@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 from activebroker.core.limits import FIRST_CREDIT_BYTES, FLOW_CREDIT_BYTES, MAX_RETAINED_BYTES
 from activebroker.matching import Chunk
-from activebroker.matching.chunk import cut
+from activebroker.matching.offset_kinds import COUNTS, OffsetKind
 from activebroker.node.flows.round_pace import RoundPace
 from activebroker.node.flows.subscribers import (
     Item,
@@ -39,14 +39,14 @@ GROWTH = 2  # of the room with each batch: a slow subscriber may have wanted not
 class FlowControl:
     """The part of an outlet that hands items to `carry` as credit allows."""
 
-    def __init__(self, carry: Carry, supplier: str | None, by_seq: bool) -> None:
+    def __init__(self, carry: Carry, supplier: str | None, kind: OffsetKind) -> None:
         self.supplier = supplier  # None at a stage
         self.flows: dict[int, OutFlow] = {}
         self.subscribers = SubscriberIndex()
         self.awaited: dict[str, None] = {}  # subscribers of before, which will come back
         self.held: dict[str, str] = {}  # by channel whose filter lets the supplier wait: why
         self.congested: tuple[str, ...] = ()  # the nodes whose shared streams have no credit
-        self.by_seq = by_seq  # offsets are sequence numbers
+        self.offset_kind = kind
         self.room = math.inf  # bytes that the next batch should have at most
         self.rounds: RoundPace | None = None  # of a partitioner
         self._carry = carry
@@ -220,7 +220,7 @@ class FlowControl:
         while waiting and (flow.credit > 0 or everything or not isinstance(waiting[0], Chunk)):
             item = waiting.popleft()
             if isinstance(item, Chunk) and self._is_oversized(flow, item):
-                item, rest = cut(item, flow.batch_bytes, self.by_seq)
+                item, rest = self.offset_kind.cut(item, flow.batch_bytes)
                 if rest is not None:
                     waiting.appendleft(rest)
             self._send(flow, item)
@@ -228,8 +228,8 @@ class FlowControl:
     def _goes_along(self, flow: OutFlow) -> bool:
         """Whether a flow without credit may take one more batch. Other flows carry the batch over
         the same link now, and later it would have to cross again."""
-        spec = flow.spec
-        if flow.waiting or flow.overdrawn or not self.by_seq or spec.target == spec.source:
+        spec, is_counted = flow.spec, self.offset_kind is COUNTS
+        if flow.waiting or flow.overdrawn or is_counted or spec.target == spec.source:
             return False
         return any(f is not flow and f.spec.target == spec.target for f in self.flows.values())
 

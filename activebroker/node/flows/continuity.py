@@ -65,7 +65,7 @@ from typing import NamedTuple
 from activebroker.core import coverage
 from activebroker.core.errors import Cause
 from activebroker.core.streams import supplier_in
-from activebroker.matching import COUNTED
+from activebroker.matching.offset_kinds import offset_kind
 from activebroker.protocol.bookmarks import StreamDrained
 from activebroker.protocol.ended_streams import Streams, discard
 from activebroker.protocol.flows import Vouch
@@ -90,9 +90,10 @@ class Hole(NamedTuple):
         """Return the hole as a gap record: a range of sequence numbers if the offsets are such
         numbers, otherwise a count."""
         about = channel, self.cause, supplier_in(self.supplier)
-        if not self.by_seq or self.after[1] >= COUNTED:
+        kind = offset_kind(self.by_seq)
+        if not kind.is_seq(self.after):
             return GapRecord(*about, consumer=consumer, count=distance(self.after, self.upto) or 0)
-        last = self.upto[1] - 1 if self.upto[1] < COUNTED else None
+        last = self.upto[1] - 1 if kind.is_seq(self.upto) else None
         return GapRecord(*about, self.after[1], last, consumer=consumer)
 
 

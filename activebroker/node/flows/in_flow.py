@@ -11,6 +11,7 @@ import math
 from dataclasses import dataclass, field
 
 from activebroker.matching import Chunk
+from activebroker.matching.offset_kinds import COUNTS, OffsetKind
 from activebroker.node.flows.window import Window
 from activebroker.protocol.flows import FlowEnded, Jumped, Mark, StreamEnded, Vouch
 from activebroker.protocol.specs import NOWHERE, Offset
@@ -29,7 +30,7 @@ class InFlow(Window):
     outlet: int
     after: frozenset[int]  # the flows whose end it still waits for
     supplier: str | None = None  # None if it comes from a filter
-    by_seq: bool = False  # its offsets are sequence numbers
+    offset_kind: OffsetKind = COUNTS
     vouch: Vouch | None = None
     is_awaited: bool = False  # its sender waits for acknowledgements
     so_far: Offset | None = None  # its supplier's events before that are only sent again for others

@@ -17,11 +17,12 @@ from typing import Any
 
 from activebroker.core.errors import Cause, Unreachable, flatten
 from activebroker.matching import Chunk
+from activebroker.matching.offset_kinds import offset_kind
 from activebroker.node.flows.continuity import Continuity
 from activebroker.node.flows.credit import CreditAdvances
 from activebroker.node.flows.ended_flows import EndedFlows
 from activebroker.node.flows.in_flow import Counted, InFlow, Item, flow_class
-from activebroker.node.flows.overlaps import Overlaps, first_offset
+from activebroker.node.flows.overlaps import Overlaps
 from activebroker.node.flows.overlaps import supplier_of as supplier_of
 from activebroker.node.flows.stream_bounds import StreamEnds, StreamStarts
 from activebroker.node.flows.subscription_switch import Switch
@@ -160,7 +161,7 @@ class Inlet:
             return
         flow = self.flows[id] = flow_class(opened.recovers)(id, source, outlet, _EMPTY, supplier)
         flow.window, flow.elastic, flow.vouch = opened.window, opened.elastic, opened.vouch
-        flow.by_seq = (
+        flow.offset_kind = offset_kind(
             supplier is not None or opened.rereads or bool(flow.vouch and flow.vouch.by_seq)
         )
         flow.is_awaited = bool(opened.subscriber)
@@ -199,7 +200,7 @@ class Inlet:
         if flow is None or flow.after or not flow.begun or chunk.batch.supplier in self.floor:
             return None
         had = self.received.get(chunk.batch.supplier)
-        if had is not None and not (chunk.upto[0], 0) <= had <= first_offset(chunk, flow.by_seq):
+        if had is not None and not (chunk.upto[0], 0) <= had <= flow.offset_kind.before(chunk):
             return None
         return flow if self.error is None and self.switch is None and not self.absent else None
 

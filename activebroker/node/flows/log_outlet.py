@@ -19,6 +19,7 @@ from activebroker.core.reuse import Reused
 from activebroker.core.streams import LOG_MARK, NAMED_ONLY, TOMBSTONE, is_end
 from activebroker.matching import EVERYTHING, Chunk, Interest, Selection, renumbered
 from activebroker.matching.chunk import split
+from activebroker.matching.offset_kinds import COUNTS
 from activebroker.matching.rights import allowed
 from activebroker.node.effects import ReadLog
 from activebroker.node.flows.back_pressure import Carry
@@ -88,7 +89,7 @@ class LogOutlet(Outlet):
 
     def __init__(self, id: int, channel: str, carry: Carry) -> None:
         super().__init__(id, channel, None, carry)
-        self.by_seq = False  # of any two neighbours, the offsets are neighbours, too
+        self.offset_kind = COUNTS  # of any two neighbours, the offsets are neighbours, too
         self.first = self.position = 0
         self.opened = False  # until then, where the log ends is not known
         self.reused: tuple[Reused, ...] = ()

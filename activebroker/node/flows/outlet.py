@@ -40,8 +40,8 @@ from activebroker.matching import (
     doubted,
     renumbered,
     select,
-    split,
 )
+from activebroker.matching.offset_kinds import COUNTS, SEQUENCE_NUMBERS
 from activebroker.matching.rights import allowed
 from activebroker.matching.thinning import Lead, thinned
 from activebroker.node.flows.back_pressure import Carry
@@ -94,7 +94,7 @@ class Outlet(Retention):
         numbers: bool = False,
         stream: int | None = None,
     ) -> None:
-        super().__init__(carry, supplier, by_seq=not numbers)
+        super().__init__(carry, supplier, COUNTS if numbers else SEQUENCE_NUMBERS)
         self.id = id
         self.stream = id if stream is None else stream  # a continued one has its first outlet's id
         self.numbering = OutputNumbering(numbers)
@@ -541,7 +541,7 @@ class Outlet(Retention):
         before: Chunk | StreamEnded | None
         after: Chunk | StreamEnded | None
         if isinstance(item, Chunk):
-            before, after = split(item, since, by_seq=self.by_seq)
+            before, after = self.offset_kind.split(item, since)
         else:
             before, after = (item, None) if item.upto <= since else (None, item)
         if before is not None and subscriber.retains:
@@ -561,7 +561,7 @@ class Outlet(Retention):
             item = part
         tracked, name = subscriber.interest.tracked or subscriber.interest.paced, subscriber.name
         if isinstance(item, Chunk) and subscriber.interest.paced and subscriber.thins_after:
-            early, _ = split(item, subscriber.thins_after.get(supplier, NOWHERE), self.by_seq)
+            early, _ = self.offset_kind.split(item, subscriber.thins_after.get(supplier, NOWHERE))
             tracked = tracked if early is None else subscriber.interest.tracked
         own = None
         if (shard := subscriber.shard) and isinstance(item, Chunk) and not is_numbered(item.upto):
@@ -578,7 +578,7 @@ class Outlet(Retention):
             self._send_to(subscriber, supplier, item)
             return
         in_set = partial(self.in_set, subscriber)
-        for piece, lead in thinned(item, tracked, self.by_seq, in_set, own):
+        for piece, lead in thinned(item, tracked, self.offset_kind.by_seq, in_set, own):
             # A stage would lose what waits if it moved, or was recovered.
             waits = lead is not None and lead.may_wait and self.supplier is not None
             if (before := self.progress.get(name)) and not (lead and lead.reaches(before[1])):

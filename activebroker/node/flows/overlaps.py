@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from activebroker.core.streams import suffix_of
-from activebroker.matching import COUNTED, Chunk, split
+from activebroker.matching import Chunk
+from activebroker.matching.offset_kinds import COUNTS
 from activebroker.node.flows.in_flow import Counted, InFlow
 from activebroker.protocol.ended_streams import Streams
 from activebroker.protocol.numbered import is_numbered
@@ -47,10 +48,11 @@ class Overlaps:
         if upto <= had:
             return item, None
         # A log may have several rows with one offset, and does not say so.
-        has_offsets = flow.by_seq or flow.vouch is not None
-        if not (isinstance(item, Chunk) and has_offsets and had > first_offset(item, flow.by_seq)):
+        kind = flow.offset_kind
+        has_offsets = kind.by_seq or flow.vouch is not None
+        if not (isinstance(item, Chunk) and has_offsets and had > kind.before(item)):
             return None, item
-        known, new = split(item, had, flow.by_seq and not suffix_of(name))
+        known, new = (COUNTS if suffix_of(name) else kind).split(item, had)
         if new is None:
             self.receive(name, max(flow.reached_by_repeat(upto), self._received[name]))
         return known, new
@@ -76,13 +78,6 @@ class Overlaps:
         else:
             self._unsaved.discard(name)
         return False
-
-
-def first_offset(chunk: Chunk, by_seq: bool) -> Offset:
-    """The offset before a chunk's first row. Counts are not sent with the rows, so for a selection
-    of counted rows it is the highest that this can be."""
-    (stream, upto), batch = chunk.upto, chunk.batch
-    return stream, batch.first_seq if by_seq and upto < COUNTED else upto - batch.num_rows
 
 
 def supplier_of(item: Counted) -> str:

@@ -14,6 +14,7 @@ from activebroker.matching import (
     Chunk,
 )
 from activebroker.matching.chunk import taken
+from activebroker.matching.offset_kinds import OffsetKind
 from activebroker.matching.runs import Ints
 from activebroker.node.flows.back_pressure import Carry, FlowControl
 from activebroker.node.flows.excerpt import Excerpt
@@ -33,8 +34,8 @@ class Retention(FlowControl):
 
     id: int
 
-    def __init__(self, carry: Carry, supplier: str | None, by_seq: bool) -> None:
-        super().__init__(carry, supplier, by_seq)
+    def __init__(self, carry: Carry, supplier: str | None, kind: OffsetKind) -> None:
+        super().__init__(carry, supplier, kind)
         self.offsets: Offsets = {}  # how far the outlet has come
         self.ended = False
         # Since then: how far it has served the subscribers that have left. They may still resume.

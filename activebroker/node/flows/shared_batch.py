@@ -15,7 +15,8 @@ from activebroker.events import Batch
 from activebroker.events.positioned import Positions, as_array
 from activebroker.events.slices import SEVERAL, SHORT, Rows, merged, take_each
 from activebroker.events.small_batch import Ints
-from activebroker.matching import COUNTED, Chunk
+from activebroker.matching import Chunk
+from activebroker.matching.offset_kinds import OffsetKind
 from activebroker.node.flows.projector import CutBuffers
 from activebroker.protocol.flows import Events, Placement, Share, StreamHead
 
@@ -182,10 +183,10 @@ def _shares(parts: list[SharedSelection], places: Ints, count: int) -> tuple[Sha
     return tuple(shares)
 
 
-def with_counts(chunk: Chunk, by_seq: bool) -> Chunk:
+def with_counts(chunk: Chunk, kind: OffsetKind) -> Chunk:
     """Return the chunk with its rows' offsets as `positions`; with None there if the offsets are
     the sequence numbers."""
-    counts = None if by_seq and chunk.upto[1] < COUNTED else chunk.rows
+    counts = None if kind.is_seq(chunk.upto) else chunk.rows
     return chunk if counts is chunk.positions else structs.replace(chunk, positions=counts)
 
 

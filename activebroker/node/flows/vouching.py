@@ -27,7 +27,7 @@ def vouch_for(outlet: Outlet, spec: FlowSpec) -> Vouch | None:
         since, released = (of_suppliers(offsets, [spec.supplier]) for offsets in (since, released))
     is_beside = feeds_stage(spec) and spec.target == spec.source and not spec.recovers
     is_accounted = outlet.reports_gaps or spec.at_suppliers or (outlet.is_source and is_beside)
-    return Vouch(since, released, outlet.by_seq, is_accounted, bool(spec.right))
+    return Vouch(since, released, outlet.offset_kind.by_seq, is_accounted, bool(spec.right))
 
 
 def _begins(outlet: Outlet, spec: FlowSpec) -> tuple[Offsets, Offsets]:

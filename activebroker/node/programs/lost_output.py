@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from itertools import product
 
 from activebroker.events import Batch
-from activebroker.matching import COUNTED, Chunk
+from activebroker.matching import Chunk
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.stage.dead_letters.outbox import Receipts
 from activebroker.node.stage.stage import Stage
@@ -82,7 +82,7 @@ class LostOutput:
                     found.setdefault(stream, []).append(waiting)
             for name, at in outlet.offsets.items() if id in self._severed else ():
                 if (then := self._severed[id].get(name, NOWHERE)) < at:
-                    is_seq = outlet.by_seq and then[0] == at[0] and then[1] < COUNTED
+                    is_seq = then[0] == at[0] and outlet.offset_kind.is_seq(then)
                     self._note((name, at[0]), channel, then[1] if is_seq else 0)
             for name, at in outlet.offsets.items() if envelope is not None else ():
                 if outlet.numbering.counts(at):

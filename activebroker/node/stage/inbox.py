@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Callable, Collection
 
 from activebroker.core.streams import supplier_in
-from activebroker.matching import COUNTED, Chunk, split
-from activebroker.matching.chunk import cut
+from activebroker.matching import Chunk
+from activebroker.matching.offset_kinds import SEQUENCE_NUMBERS, OffsetKind
 from activebroker.node.flows.in_flow import InFlow
 from activebroker.node.flows.inlet import offsets_after, supplier_of
 from activebroker.node.stage.activity import (
@@ -26,15 +26,15 @@ Item = Chunk | StreamEnded
 
 
 class StageInbox(StageActivity):
-    """The items that wait for a stage, in order. With `sequenced`, the offsets of a parent filter's
-    rows are their sequence numbers, as those of a supplier's rows always are."""
+    """The items that wait for a stage, in order. `of_parent` is the kind of offset that a parent
+    filter's rows have."""
 
-    def __init__(self, sequenced: bool) -> None:
+    def __init__(self, of_parent: OffsetKind) -> None:
         self.items: deque[tuple[InFlow | None, Item | Mark]] = deque()  # None: handed over
         self.had: Offsets = {}  # how far the old place had come, until something comes after that
         self.skipped: Offsets = {}  # by a log, after the items
         self.is_quiet = False  # nothing has arrived since the idle timer was set
-        self._sequenced = sequenced
+        self._of_parent = of_parent
         self._consumed: dict[int, InFlow] = {}  # flows to which credit may be due
         self._nbytes = 0
         self.unpaid: list[tuple[InFlow | None, int]] = []  # see `give_back_over`
@@ -90,9 +90,9 @@ class StageInbox(StageActivity):
                 return True
             if item.upto > had:
                 self.had.pop(supplier, None)
-                by_seq = flow.supplier is not None or self._sequenced
-                if isinstance(item, Chunk) and (by_seq or counts):
-                    known, rest = split(item, had, by_seq)
+                kind = self._offset_kind(flow)
+                if isinstance(item, Chunk) and (kind.by_seq or counts):
+                    known, rest = kind.split(item, had)
                     assert rest is not None
                     if known is not None:
                         self.give_back(flow, known)
@@ -110,14 +110,17 @@ class StageInbox(StageActivity):
         """
         flow, item = self.items.popleft()
         if isinstance(item, Chunk) and item.nbytes > nbytes and self.can_cut(flow, item):
-            item, rest = cut(item, nbytes, by_seq=True)
+            item, rest = SEQUENCE_NUMBERS.cut(item, nbytes)
             if rest is not None:
                 self.items.appendleft((flow, rest))
         return flow, item
 
     def can_cut(self, flow: InFlow | None, item: Item) -> bool:
-        by_seq = self._sequenced or (flow is not None and flow.supplier is not None)
-        return by_seq and item.upto[1] < COUNTED and not is_batch(item.upto)
+        return self._offset_kind(flow).is_seq(item.upto) and not is_batch(item.upto)
+
+    def _offset_kind(self, flow: InFlow | None) -> OffsetKind:
+        """Return the kind of a flow's offsets. A supplier's rows always have sequence numbers."""
+        return self._of_parent if flow is None or flow.supplier is None else SEQUENCE_NUMBERS
 
     def backlog_of(self, flow: InFlow, stream: int | None) -> list[Item]:
         """The waiting items of a flow, after those of its supplier that a move has handed over."""

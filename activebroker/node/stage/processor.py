@@ -75,7 +75,7 @@ class Processor:
     ) -> None:
         """With `kept`, the stage continues a filter that was folded at this node."""
         self.spec, self.inlet, self.outlet = spec, inlet, outlet
-        self.inbox = inbox = StageInbox(spec.input.sequenced)
+        self.inbox = inbox = StageInbox(spec.input.offset_kind)
         self.scheduler = Scheduler(outlet)
         self.operator = operator_for(spec)
         checkpointer = kept or Checkpointer(spec, inlet, outlet, self.operator.checkpoints)

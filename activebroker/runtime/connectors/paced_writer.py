@@ -90,8 +90,7 @@ class PacedWriter(SpoolingWriter):
     def _backlog(self, batches: Sequence[Batch], spans: Sequence[Span], skip: int) -> Backlog:
         for batch, (name, upto) in zip(batches, spans, strict=True):
             self.target.warn_of_tombstones(batch)
-            by_seq = self._spec.input.sequenced and upto[1] < COUNTED
-            counts = batch.seqs if by_seq else Chunk(batch, upto=upto).rows
+            counts = self._spec.input.offset_kind.of_rows(Chunk(batch, upto=upto))
             for first in range(skip, len(batch), ENCODED):
                 texts = records.json_messages(batch.slice(first, min(ENCODED, len(batch) - first)))
                 from activebroker.io.payloads import report_bare_numbers  # publishers need none

@@ -10,6 +10,7 @@ from planting_for_tests import Original, Plants
 from activebroker.directory.pushdown import demand
 from activebroker.directory.pushdown.pushdown import Pushdown
 from activebroker.directory.topology.roles import Sequencer
+from activebroker.matching.offset_kinds import COUNTS
 from activebroker.node.dataplane import inlets
 from activebroker.node.dataplane.outlets import Outlets
 from activebroker.node.flows.outlet import Outlet
@@ -79,7 +80,7 @@ def _(original: Original) -> Original:
     def open_for(self: Outlets, stage: Any) -> Outlet:
         outlet: Outlet = original(self, stage)
         if stage.sequenced:
-            outlet.numbering.counts_all, outlet.by_seq = True, False
+            outlet.numbering.counts_all, outlet.offset_kind = True, COUNTS
         return outlet
 
     return open_for

@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 from chunks_for_tests import chunk, groups
 
+from activebroker.matching.offset_kinds import offset_kind
 from activebroker.node.flows.in_flow import InFlow
 from activebroker.node.stage.inbox import StageInbox
 from activebroker.protocol.flows import Mark
 
 
 def inbox_with(flow: InFlow | None, *items: object, sequenced: bool = False) -> StageInbox:
-    inbox = StageInbox(sequenced)
+    inbox = StageInbox(offset_kind(sequenced))
     inbox.items.extend((flow, item) for item in items)
     return inbox
 
