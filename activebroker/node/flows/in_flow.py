@@ -1,20 +1,21 @@
 """An inlet's record of one flow. Its class says what happens if the flow's sender is lost.
 
-the flow comes from          `InFlow`: nothing follows        `RecoverableFlow`: another resends
-one supplier's stream        the supplier itself              a relay
-a stage's output             a filter at its suppliers        a filter or a log at its own place
+the flow carries        `InFlow`, from              `RecoverableFlow`, from
+one supplier's stream   the supplier itself         a relay
+a stage's output        a filter at its suppliers   a stage at a place of its own
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
+from typing import ClassVar
 
 from activebroker.matching import Chunk
 from activebroker.matching.offset_kinds import COUNTS, OffsetKind
 from activebroker.node.flows.window import Window
 from activebroker.protocol.flows import FlowEnded, Jumped, Mark, StreamEnded, Vouch
-from activebroker.protocol.specs import NOWHERE, Offset
+from activebroker.protocol.specs import Offset
 
 Counted = Chunk | StreamEnded  # the items that have offsets
 Item = Counted | Mark | FlowEnded
@@ -24,6 +25,8 @@ Holes = dict[int, str | None]  # outlets whose flows were lost; those of relays 
 @dataclass(slots=True)
 class InFlow(Window):
     """The receiving end of a flow. Its sender is not replaced if it is lost."""
+
+    recovers: ClassVar[bool] = False
 
     id: int
     source: str  # node
@@ -69,15 +72,12 @@ class InFlow(Window):
         """Return what the inlet lacks if the sender is lost, until another takes its place."""
         return {}
 
-    def reached_by_repeat(self, upto: Offset) -> Offset:
-        """Return the offset that the inlet reaches with a chunk whose rows it has had, and which
-        ends later, at `upto`."""
-        return NOWHERE
-
 
 @dataclass(slots=True)
 class RecoverableFlow(InFlow):
     """A flow from a stage that is restarted elsewhere if it is lost, and then sends again."""
+
+    recovers: ClassVar[bool] = True
 
     @property
     def is_direct(self) -> bool:
@@ -95,9 +95,6 @@ class RecoverableFlow(InFlow):
 
     def holes(self) -> Holes:
         return {self.outlet: self.supplier}
-
-    def reached_by_repeat(self, upto: Offset) -> Offset:
-        return upto  # a relay awaits the acknowledgement of this offset
 
 
 def flow_class(recovers: bool) -> type[InFlow]:

@@ -53,8 +53,8 @@ class Overlaps:
         if not (isinstance(item, Chunk) and has_offsets and had > kind.before(item)):
             return None, item
         known, new = (COUNTS if suffix_of(name) else kind).split(item, had)
-        if new is None:
-            self.receive(name, max(flow.reached_by_repeat(upto), self._received[name]))
+        if new is None and flow.recovers:  # a relay awaits the acknowledgement of this offset
+            self.receive(name, max(upto, self._received[name]))
         return known, new
 
     def forget(self, streams: Streams) -> None:

@@ -21,7 +21,6 @@ from activebroker.core.errors import LogUnavailable, flatten
 from activebroker.core.limits import FLOW_CREDIT_BYTES
 from activebroker.matching import Chunk
 from activebroker.node.effects import AppendLog, OpenLog, RunStage, SnapshotStage
-from activebroker.node.flows.in_flow import RecoverableFlow
 from activebroker.node.flows.inlet import LOST, Inlet
 from activebroker.node.flows.log_outlet import LogOutlet
 from activebroker.node.flows.outlet import Outlet
@@ -297,7 +296,8 @@ def test_a_recovered_filter_takes_a_checkpoint_right_after_its_first_input() -> 
 
 def test_a_filter_does_not_end_where_what_it_was_to_see_is_lost(python: Bench) -> None:
     """It would forward what it holds back, or a sum, as if that were all."""
-    python.flow = python.inlet.flows[10] = RecoverableFlow(10, "s", 90, frozenset(), "A")
+    open_flow(python.inlet, 10, "s", 90, (), subscriber="late", recovers=True)
+    python.flow = python.inlet.flows[10]
     python.put(chunk(1))
     python.stage.pump()
     python.stage.done(result(1))
