@@ -321,8 +321,9 @@ class SinkWriter:
 
     def _pending_seqs(self) -> Offsets:
         seqs: Offsets = {}
+        is_seq = self._spec.input.offset_kind.is_seq
         for batch, span, _ in self._pending if self._may_replay or self._spec.durable else ():
-            if span is not None and len(batch) and (self._may_replay or not self._is_seq(span[1])):
+            if span is not None and len(batch) and (self._may_replay or not is_seq(span[1])):
                 name, (stream, _) = span
                 so_far = seqs.get(name) or self._seqs.get(name, NOWHERE)
                 seqs[name] = max(so_far, (stream, int(batch.seqs.max())))
