@@ -6,7 +6,7 @@ A stage continues only when all other consequences of an input are known: see `g
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -86,9 +86,7 @@ class Stages:
             inlet.starts.came = dict(self.filtered.get(spec.channel, {}))
         outlet = self._outlets.open_for(spec)
         self.spooled.await_subscribers(outlet, spec.awaited)
-        if not spec.recovers and spec.checkpoint is None:
-            # Its subscribers may have stayed, and would take lower counts for repetitions.
-            outlet.offsets.update(outlet.numbering.counts_in(self.made.get(spec.channel, {})))
+        left = self._inherit(spec, outlet)
         self._plane.inlets[spec.id] = inlet
         stages = self._plane.stages
         stages.add(stage := Stage(self._plane, spec, inlet, outlet, None))
@@ -98,9 +96,19 @@ class Stages:
         self._plane.awake[spec.id] = stage
         if stage.log is not None or outlet.totals.channel != OTHER:
             self._plane.watched[spec.id] = None
-        left = self.unfiltered.pop(spec.channel, ())
-        stage.open(() if spec.recovers else left)
+        stage.open(left)
         return stage
+
+    def _inherit(self, spec: StageSpec, outlet: Outlet) -> Iterable[Chunk]:
+        """Let a filter at its suppliers continue the counts of its previous stage, and return the
+        events that waited there. A recoverable filter inherits nothing."""
+        left = self.unfiltered.pop(spec.channel, ())
+        if spec.recovers:
+            return ()
+        if spec.checkpoint is None:
+            # Its subscribers may have stayed, and would take lower counts for repetitions.
+            outlet.offsets.update(outlet.numbering.counts_in(self.made.get(spec.channel, {})))
+        return left
 
     def start(self, stage: Stage) -> None:
         stage.start()

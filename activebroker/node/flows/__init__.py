@@ -6,8 +6,8 @@ when it moves or recovers, a new flow serves it. The task here is to give each s
 that it selects in order, once and in bounded memory, while flows end, are lost and are replaced.
 
 An *offset* says how far a supplier's events have come, as (stream, count). The count is a sequence
-number, or a count of a filter's output (`numbering.py`). An outlet's offsets include the rows that
-a subscriber has not selected. Four rules hold:
+number, or a count of a filter's output (`numbering.py`), as the `OffsetKind` of an outlet or a flow
+says. An outlet's offsets include the rows that a subscriber has not selected. Four rules hold:
 
 - Order. A flow that follows others is held at the inlet until those have ended (`inlet.py`).
 - Bounds. An outlet sends as far as a flow's credit allows, and then pauses its producer

@@ -84,7 +84,7 @@ class Processor:
         self.handover = Handover(inlet, inbox, outlet, checkpointer)
         self.changer = FilterChanger(inlet, inbox, outlet, checkpointer, self.scheduler)
         self.replay = LetterReplay(spec, checkpointer, outlet)
-        self.outbox = LetterOutbox(spec)
+        self.outbox = LetterOutbox(spec, self.recovery)
         self.marks = SwitchMarks(spec.id, spec.input.gated)
         self.watermarks = WatermarkRelay()
         # Those that have yet to begin.

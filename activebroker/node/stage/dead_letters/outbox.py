@@ -27,6 +27,7 @@ from activebroker.node.stage.activity import (
     StageTask,
     blocks,
 )
+from activebroker.node.stage.checkpoints.recovery import StageRecovery
 from activebroker.protocol.letters import (
     MOST_BYTES,
     MOST_LETTERS,
@@ -98,12 +99,12 @@ class Receipts:
 class LetterOutbox(StageActivity):
     """The failures of one stage that the directory does not know yet."""
 
-    def __init__(self, spec: StageSpec) -> None:
+    def __init__(self, spec: StageSpec, recovery: StageRecovery) -> None:
         self.urgent = False  # a checkpoint has been taken, and they go before it
         self.resumed: Covered | None = None  # where a sink continues; that goes before them
         self.firsts: dict[str, int] = {}  # by supplier, of those that recovery does not repeat
         self.batches: set[str] = set()  # see `LettersPosted`
-        self._spec = spec
+        self._spec, self._recovery = spec, recovery
         self._has_feed = spec.has_feed and not (spec.envelope and spec.envelope.author)
         self._is_stored = spec.durable and not (spec.envelope and spec.envelope.author)
         self._spans: dict[tuple[str, int], _Span] = {}  # by the name and the number of the stream
@@ -136,7 +137,7 @@ class LetterOutbox(StageActivity):
         first = next(iter(taken), "")
         suffix = suffix_of(first)
         # A filter that leaves its supplier takes checkpoints, but the move may be rolled back.
-        is_repeated = bool(taken) and (self._spec.recovers or self._spec.spooled)
+        is_repeated = bool(taken) and not self._recovery.began_unsaved
         for supplier, group in groupby(lost, key=lambda each: each[0].supplier):
             name, run = supplier + suffix, list(group)
             span = self._span(name if name in taken else first, before, taken)
