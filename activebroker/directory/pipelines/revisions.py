@@ -125,11 +125,12 @@ def _describe(context: DirectoryContext, channel: Derived) -> Running:
         partial=half.envelope if half else None,
         partitioning=partitioning,
         since={e.parent_name: e.definition.replay.start for e in heads if e.definition.replay},
-        log=channel.spec if isinstance(channel, Log) else None,
-        connector=channel.spec if isinstance(channel, Sink) else None,
+        log=channel.settings.log,
+        connector=channel.settings.sink,
         shard=channel.shard,
         gathers=channel.definition.gathers,
         pool=pool.spec if pool else None,
+        automatic=all(each.placement.is_automatic for each in channel.steps),
     )
     ledger, children = ledger_of(context, channel), context.graph.children(channel)
     return Running(

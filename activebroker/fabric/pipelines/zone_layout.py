@@ -70,8 +70,8 @@ class ZoneLayout:
                 at, parents = above[shard.number].at, (above[shard.number].name,)
             if (before := self._before.get(shard.name)) and _zones_of(before) == zones:
                 at = before.at
-            own = replace(step, name=shard.name, parents=parents, shard=shard, at=at, serial=why)
-            shards.append(own)
+            own = replace(step, name=shard.name, parents=parents, shard=shard, serial=why)
+            shards.append(replace(own, at=at, pool=None))
             if olds and _zones_of(olds[0].step) != zones:  # the central shard has served new zones
                 old = olds[shard.number if shard.number < len(olds) else 0]
                 self.heirs[shard.name] = Heir(old.step.name, ())

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable, Sequence
-from itertools import chain
 from typing import Literal
 
 from msgspec import structs
@@ -16,7 +15,7 @@ from msgspec import structs
 from activebroker.core import coverage
 from activebroker.core.errors import Cause, FilterStopped, flatten
 from activebroker.core.limits import FIRST_CREDIT_BYTES
-from activebroker.core.streams import WITHOUT_INPUT, supplier_in
+from activebroker.core.streams import supplier_in
 from activebroker.filters.event_time.progress import events_in
 from activebroker.matching import Chunk
 from activebroker.node.context import NodeContext
@@ -35,7 +34,7 @@ from activebroker.node.stage.checkpoints.epochs import across_epochs
 from activebroker.node.stage.checkpoints.output_commit import OutputCommit
 from activebroker.node.stage.checkpoints.shared_replica import SharedReplica
 from activebroker.node.stage.counters import StageCounters
-from activebroker.node.stage.dead_letters.outbox import LetterOutbox, Lost, lost_in
+from activebroker.node.stage.dead_letters.outbox import LetterOutbox, lost_in
 from activebroker.node.stage.dead_letters.replay import LetterReplay, as_published
 from activebroker.node.stage.hooks import InterceptHooks
 from activebroker.node.stage.inbox import Item, StageInbox, size_of
@@ -51,7 +50,7 @@ from activebroker.node.stage.table_pins import TablePins
 from activebroker.node.stage.termination import Termination, Then
 from activebroker.node.stage.time_order import TimeOrder
 from activebroker.node.stage.watermark_relay import WatermarkRelay
-from activebroker.protocol.ended_streams import ForgetInput
+from activebroker.protocol.ended_streams import ForgetInput, Streams
 from activebroker.protocol.flows import FlowEnded, Mark, StreamEnded
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.generations import Epoch
@@ -76,16 +75,16 @@ class Processor:
     ) -> None:
         """With `kept`, the stage continues a filter that was folded at this node."""
         self.spec, self.inlet, self.outlet = spec, inlet, outlet
-        self.inbox = inbox = StageInbox(spec.input.sequenced)
+        self.inbox = inbox = StageInbox(spec.input.offset_kind)
         self.scheduler = Scheduler(outlet)
         self.operator = operator_for(spec)
         checkpointer = kept or Checkpointer(spec, inlet, outlet, self.operator.checkpoints)
         self.checkpointer, self.recovery = checkpointer, checkpointer.recovery
-        self.order, self.output = self.operator.on_open(checkpointer, outlet)
+        self.order, self.output = self.operator.on_open(checkpointer, inlet, outlet)
         self.handover = Handover(inlet, inbox, outlet, checkpointer)
         self.changer = FilterChanger(inlet, inbox, outlet, checkpointer, self.scheduler)
         self.replay = LetterReplay(spec, checkpointer, outlet)
-        self.outbox = LetterOutbox(spec)
+        self.outbox = LetterOutbox(spec, self.recovery)
         self.marks = SwitchMarks(spec.id, spec.input.gated)
         self.watermarks = WatermarkRelay()
         # Those that have yet to begin.
@@ -422,7 +421,7 @@ class Processor:
         resumes, self.handover.resumes = self.handover.resumes, False
         is_due = self.checkpointer.due and self.scheduler.allows(StageTask.CHECKPOINT)
         if is_due and not (resumes and self.inbox) and not self._ends_next():
-            ended_streams.before_checkpoint(self)
+            self._before_checkpoint()
             self.checkpointer.begin()
             if not self.operator.stateless and not self.recovery.fails:
                 self.scheduler.enter(StageState.SNAPSHOTTING)
@@ -431,6 +430,18 @@ class Processor:
                 return SnapshotStage(self.spec.id, known, completes=self.changer.is_drained)
             self._save({})
         return None
+
+    def forget_later(self, order: ForgetInput) -> None:
+        """Drop the offsets of ended streams with the next checkpoint, which is due at once."""
+        self.ended_streams = order
+        self.checkpointer.schedule.force()
+
+    def _before_checkpoint(self) -> None:
+        ended_streams.before_checkpoint(self)
+
+    def forget_output(self, streams: Streams) -> None:
+        """Drop the subscribers' records of ended streams."""
+        self.outlet.forget_streams(streams)
 
     def _ends_next(self) -> bool:
         """Whether the next item is a stream's end that can be taken before a due checkpoint.
@@ -636,21 +647,13 @@ class Processor:
         if lost or unnamed:
             if self.recovery.spooled:  # after a restart, a later version may get these events
                 self._commit_from_now()
-            taken = (self.piece.upto or self._without_input(lost)) if self.recovery.recovers else {}
+            taken = checkpointer.covering(self.piece.upto, (each.supplier for each, _ in lost))
             overtaken = not (self.output.commits or self.operator.reorders or result.stopped)
             self.outbox.add(lost, unnamed, checkpointer.inputs, taken, overtaken)
             self.outbox.batches.update(n for n, at in self.piece.upto.items() if is_numbered(at))
             self.counters.lost(len(lost) + unnamed, result.late)
             self.checkpointer.note_letters()
         return result
-
-    def _without_input(self, lost: list[Lost]) -> Offsets:
-        """Return an artificial offset for the failures of a run without input, so that the next
-        checkpoint covers them."""
-        inputs, (stream, count) = self.checkpointer.inputs, self.checkpointer.failures
-        self.checkpointer.failures = at = stream, count + 1
-        own = (failure.supplier for failure, _ in lost if failure.supplier in inputs)
-        return {next(chain(own, inputs)) + WITHOUT_INPUT: at} if inputs else {}
 
     def _is_outdated(self, item: Item) -> bool:
         """Whether an item of the end hook's output has to be dropped; see `Termination.lags`. If
