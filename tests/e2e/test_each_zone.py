@@ -13,12 +13,15 @@ import pytest
 import activebroker as ab
 from activebroker import aio
 from activebroker.core.errors import InvalidFilter, InvalidOption, NameTaken
+from activebroker.device import Device
 from activebroker.fabric import serve
+from activebroker.testing import run_pipeline
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
 from tests.support.brokers_for_tests import until
 
 ZONES = ab.EachZone()
 PATIENCE = 20.0
+KEY = "the key of the port, for tests"
 
 
 @dataclass(frozen=True)
@@ -92,13 +95,13 @@ def airports():
         yield made
 
 
-def round_of(suppliers, events, at=0):
+def round_of(suppliers, events, at=0, count=0):
     """Publish an event at each supplier. Returns the number of its shard, and its result."""
     for name, supplier in suppliers.items():
         supplier.publish(Flight(name, at))
     return {
         each.content.gate: (int(each.supplier.split("/")[-2].partition("of")[0]), each.content.seen)
-        for each in islice(events, len(suppliers))
+        for each in islice(events, count or len(suppliers))
     }
 
 
@@ -225,6 +228,32 @@ def test_a_window_keeps_its_shards_when_a_zone_appears(airports):
     airports.broker("lima", "west", gateway=True)
     changes = airports.fabric.apply(plant)
     assert not changes and "central shard serves 'west'" in str(changes.serial)
+
+
+@pytest.mark.slow
+def test_a_small_device_is_served_in_the_zone_of_its_port_and_borrows_that_shard(
+    airports, tmp_path
+):
+    port = airports.program("port", "rome", http=ab.Http("127.0.0.1:0", key=KEY))
+    airports.flights.derive(Numbered, at=ZONES, name="numbered")
+    events = airports.subscribe("numbered")
+    with Device(port.url, KEY, name="d", spool=tmp_path / "d.db", run_filters=True) as device:
+        supplier = device.supplier("flights")
+        for seen in 1, 2, 3:
+            supplier.publish({"gate": "d", "at": 0, "seen": 0})
+            assert round_of({}, events, count=1) == {"d": (3, seen)}
+            if seen == 1:
+                airports.fabric.channel("numbered/3of3").move("supplier")
+                supplier.offload(to="supplier")
+                assert supplier.filters == ["numbered/3of3"]
+
+
+def test_a_run_in_one_process_ignores_the_place():
+    def plant(fabric):
+        fabric.channel("flights", Flight).derive(Numbered, at=ZONES, name="numbered")
+
+    results = run_pipeline(plant, {"flights": [Flight("a", 0)]})
+    assert results["numbered"].contents == [Flight("a", 0, 1)]
 
 
 def test_dead_letters_of_a_zone_are_replayed_there(tmp_path):

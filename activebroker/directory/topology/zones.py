@@ -21,10 +21,10 @@ def brokers_by_zone(members: dict[str, Member], directory: str) -> dict[str, tup
 
 
 def zone_of(members: dict[str, Member], node: str) -> str:
-    """Return the zone of a supplier's process. That of an HTTP port is the zone of its broker."""
+    """Return the zone of a supplier's process. That of an HTTP port is the zone of its host."""
     if is_port(node):
         port = port_of(node.removeprefix(f"~{member_of(node)}:"))
-        node = next((name for name in brokers(members) if port_of(name) == port), node)
+        node = next((e for e in members if port_of(e) == port and not is_port(e)), node)
     return members[node].zone if node in members else ""
 
 

@@ -217,6 +217,12 @@ RUN = {
         assert len(many["totals"].contents) == N
     """,
     'orders.derive(Totals, at="atlanta")': f"{ORDERS}@\n{TOTALS}",
+    "orders.derive(Totals, at=ab.EachZone()": f"{ORDERS}@\n{TOTALS}",
+    "large.derive(window, at=ab.EachZone())": f"""
+        {ORDERS}
+        @
+        assert sum(each.cents for each in results(minutes)) == 60_000 * (N // 2)
+    """,
     "moves 4 of the 12": f"""
         orders, payments = fabric.channel("orders", Order), fabric.channel("payments", Order)
         @
