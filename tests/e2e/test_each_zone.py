@@ -21,7 +21,6 @@ from tests.support.brokers_for_tests import until
 
 ZONES = ab.EachZone()
 PATIENCE = 20.0
-KEY = "the key of the port, for tests"
 
 
 @dataclass(frozen=True)
@@ -234,10 +233,12 @@ def test_a_window_keeps_its_shards_when_a_zone_appears(airports):
 def test_a_small_device_is_served_in_the_zone_of_its_port_and_borrows_that_shard(
     airports, tmp_path
 ):
-    port = airports.program("port", "rome", http=ab.Http("127.0.0.1:0", key=KEY))
+    port = airports.program("port", "rome", http="127.0.0.1:0")
     airports.flights.derive(Numbered, at=ZONES, name="numbered")
     events = airports.subscribe("numbered")
-    with Device(port.url, KEY, name="d", spool=tmp_path / "d.db", run_filters=True) as device:
+    with Device(
+        port.url, airports.key, name="d", spool=tmp_path / "d.db", run_filters=True
+    ) as device:
         supplier = device.supplier("flights")
         for seen in 1, 2, 3:
             supplier.publish({"gate": "d", "at": 0, "seen": 0})

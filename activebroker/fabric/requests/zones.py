@@ -55,9 +55,10 @@ def first_shard(name: str, zones: Sequence[str]) -> Shard:
     return Shard(name, 0, len(zones), zones=zones)
 
 
-def broker_of(info: PipelineInfo, zone: str, preferred: str = "") -> str:
+def broker_of(info: PipelineInfo, zone: str | None, preferred: str = "") -> str:
     """Return a broker of a zone, else one of the central zone; empty if the fabric has none."""
-    brokers = info.zones.get(zone) or next(iter(info.zones.values()), ("",))
+    central = next(iter(info.zones.values()), ("",))
+    brokers = central if zone is None else info.zones.get(zone, central)
     return preferred if preferred in brokers else brokers[0]
 
 

@@ -29,7 +29,7 @@ def with_zones(scenario: Scenario) -> Scenario:
         if depth < count:
             links[depth] = replace(links[depth], in_zones=True, at_supplier=False, halves=0)
     steps, turn = list(scenario.steps), 12 * options.slowest + 0.02
-    times = [each.at for each in (*scenario.faults, rng.choice(steps))]
+    times = [each.at for each in scenario.faults] + [rng.choice(steps).at]
     for _ in range(rng.choice((0, 1, 2, 3))):
         at = max(0.0, rng.choice(times) + turn * rng.uniform(-2, 2))
         steps.append(
