@@ -6,13 +6,14 @@ import asyncio
 import json
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 
 import pytest
 
 import activebroker as ab
 from activebroker import aio
-from activebroker.core.errors import InvalidFilter, InvalidOption, NameTaken
+from activebroker.core.errors import ApplyFailed, InvalidFilter, InvalidOption, NameTaken
 from activebroker.device import Device
 from activebroker.fabric import serve
 from activebroker.testing import run_pipeline
@@ -216,6 +217,34 @@ def test_revisions_keep_each_suppliers_state(airports):
     assert round_of(suppliers, events) == {"c": (1, 50), "n": (2, 50), "s": (3, 50), "w": (4, 30)}
     fabric.rollback("plant", to=1)
     assert round_of(suppliers, events) == {"c": (1, 6), "n": (2, 6), "s": (3, 6), "w": (4, 4)}
+
+
+@pytest.mark.slow
+def test_a_step_that_would_lose_its_state_keeps_its_layout(airports):
+    def plant(fabric, at=None, above=True):
+        flights = fabric.channel("flights", Flight)
+        flights = flights.flat_map(lambda e: [e, e], name="twice") if above else flights
+        flights.derive(Numbered, name="numbered", **{"at": at} if at else {})
+
+    apply = partial(airports.fabric.apply, name="plant")
+    apply(plant)
+    apply(partial(plant, above=False))
+    assert "has run below" in apply(partial(plant, at=ZONES, above=False)).serial["numbered"]
+
+
+def test_one_zone_has_one_shard_whose_state_is_read_and_kept():
+    class ByGate(Numbered, ab.KeyedFilter):
+        key, shared = "gate", False
+
+    with ab.Fabric(brokers=["hub"]) as fabric:
+        fabric.apply(plant(ByGate, at=None))
+        (supplier := fabric.channel("flights").supplier("a")).publish(Flight("a", 0))
+        supplier.flush()
+        before = fabric.channel("numbered").state("a")
+        fabric.apply(plant(ByGate))
+        assert fabric.channel("numbered/1of1") and fabric.channel("numbered").state("a") == before
+        with pytest.raises(ApplyFailed, match="divided by zone"):
+            fabric.apply(plant(ByGate, at=None))
 
 
 @pytest.mark.slow

@@ -28,6 +28,7 @@ from activebroker.directory.topology.channels import Channel, Derived, PlacedInl
 from activebroker.directory.topology.derivation import Definition
 from activebroker.directory.topology.names import channel_named
 from activebroker.directory.topology.roles import Sink
+from activebroker.directory.topology.zones import check_parent
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.pipelines import Heir, Step
@@ -64,6 +65,7 @@ class Inheritance:
             if (failure := (yield from wait)) is not None:
                 raise _refusal(old, f"it {failure.text.removesuffix('.')}", failure.cause)
         parent = step.parents[0] if old.parent in self.heirs else old.parent.name
+        check_parent(step.shard, graph.channels[parent])
         role: Role = FilterRole() if step.connector is None else SinkRole(step.connector)
         definition = Definition(old.envelope, owner, shard=step.shard)
         new = add_step(context, plan.Step(step.name, role, (parent,), at, old.type, definition))

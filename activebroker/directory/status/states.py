@@ -37,7 +37,7 @@ def read_state(
     Raises UnknownChannel, InvalidFilter, FilterStopped, and what a stage has raised.
     """
     shards = context.graph.shards(body.channel)
-    if len(shards) > 1:
+    if shards:
         found: list[bytes] = []
         for shard in shards:
             if (

@@ -173,6 +173,8 @@ class Comparison:
         self._regrouped.add(whole_name(step))
         try:
             if (heir := self._heirs.get(step.name)) is None:
+                if old.shard and old.shard.zones:
+                    raise _Unfit("its states are divided by zone, and it no longer runs in those")
                 raise _Unfit(why_regrouped(shard_count_of(old), shard_count_of(step), step.serial))
             assert step.shard is not None
             found = self._running[heir.predecessor]

@@ -108,8 +108,11 @@ class ZoneLayout:
         name = top.step.name
         if top.step.partial:
             return "its merging half knows its streams by name"
-        if not had and self._predecessors.of(name)[0].step.shard:
+        old = self._predecessors.of(name)[0].step
+        if old.shard and not had:
             return "it has other shards, whose states cannot be merged"
+        if old.parents != top.step.parents:
+            return f"it has run below {old.parents[0]!r}"
         followers, parents = list[Recorded](), [name]
         for parent in parents:
             for child in self._children[parent]:
