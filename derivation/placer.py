@@ -242,6 +242,11 @@ class Placer:
         """Whether moves may follow although the survey stays the same."""
         return bool(self._over or self._saving or self._moved or self._settling)
 
+    @property
+    def wanted(self) -> list[MoveTo]:
+        """The moves that would save bytes, and have yet to last."""
+        return [*self._saving]
+
     def hold(self, move: MoveTo) -> float:
         """The seconds for which a move's saving has to last."""
         return self._holds.get(move, self._timing.patience)

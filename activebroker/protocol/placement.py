@@ -9,7 +9,7 @@ import msgspec
 from activebroker.protocol.specs import Request
 
 Amount = Annotated[float, msgspec.Meta(ge=0, le=1e15)]
-UNMEASURED = "It starts centrally, and moves once its streams are measured."
+UNMEASURED = "Its streams are being measured."
 
 
 class Sent(msgspec.Struct, frozen=True, array_like=True):

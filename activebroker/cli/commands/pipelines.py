@@ -7,10 +7,10 @@ import sys
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout, suppress
-from dataclasses import asdict
 from datetime import datetime
 from typing import Annotated, Any, Literal
 
+import msgspec
 import typer
 from rich.table import Table
 
@@ -23,6 +23,7 @@ from activebroker.cli.support.session import Address, AsJson, Key, visit
 from activebroker.core.errors import ActiveBrokerError, InvalidArgument, suggestion
 from activebroker.core.escaping import visible
 from activebroker.fabric import Fabric
+from activebroker.fabric.pipelines.automatic import Auto
 from activebroker.fabric.pipelines.changes import Changes
 from activebroker.observe.cells import plain
 from activebroker.protocol.requests import ReadPipeline
@@ -128,8 +129,6 @@ def apply(
 
 
 def _places(fabric: Fabric, at: str) -> Auto | list[str]:
-    from activebroker.fabric.pipelines.automatic import Auto
-
     names = [each.strip() for each in at.split(",")]
     is_auto = names == ["auto"] and all(e["name"] != "auto" for e in fabric.status()["members"])
     return Auto() if is_auto else names
@@ -222,7 +221,8 @@ def _watch(fabric: Fabric, pipeline: str) -> GapWatch:
 
 def _report(changes: Changes, dry_run: bool, as_json: bool) -> None:
     if as_json:
-        print_json(asdict(changes) | {"applied": bool(changes) and not (dry_run or changes.shadow)})
+        is_applied = bool(changes) and not (dry_run or changes.shadow)
+        print_json(msgspec.to_builtins(changes) | {"applied": is_applied})
         return
     for line in str(changes).splitlines() + ["Nothing was changed: this is a dry run."] * dry_run:
         console().print(plain(line), soft_wrap=True)

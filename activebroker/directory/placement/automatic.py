@@ -42,6 +42,7 @@ TIMING = Timing(smoothing=1.0, patience=1.5, settle=1.0, hold=5.0)
 PERIOD, LONGEST_PERIOD = 1.0, 5.0  # seconds between looks: while something may move, and at rest
 REST = 300.0  # seconds for which a place is not tried again after it has refused a step
 GLANCE = 1.0  # seconds for which a pipeline without a watch is measured for a report
+SOON = "it moves soon, if the saving lasts"
 Submit = Callable[[Move, Done, Change[object]], None]
 
 
@@ -82,12 +83,15 @@ class AutomaticPlacement:
     def take(self, revision: Revision, is_new: bool = True) -> None:
         """Begin or end the watch of a pipeline. A new revision says which steps are automatic."""
         automatic = {each.name for each in revision.steps if each.automatic}
+        # Nobody but the watch answers for the first half of a window that `Auto` has split.
+        split = {each.name for each in revision.steps if each.split == "made"}
         watch = Watch.of(revision)
         for step in self._steps(watch) if is_new else ():
-            step.placement.is_automatic = step.whole.name in automatic and _is_movable(step)
+            is_free = step.whole.name in automatic or (step.outer and step.whole.name in split)
+            step.placement.is_automatic = bool(is_free) and _is_movable(step)
             self._context.recorder.update(step)
         self._watches.pop(revision.pipeline, None)
-        if automatic:
+        if automatic or split:
             self._watches[revision.pipeline] = watch
 
     def explained(self) -> dict[str, StepPlace]:
@@ -179,10 +183,11 @@ class AutomaticPlacement:
         surveyor = Surveyor(
             context, steps, watch.measured, central, _is_mobile, barred, watch.costs
         )
-        watch.explained = explain(surveyor, watch.failures)
+        decision = watch.placer.decide(context.now, surveyor.survey) if has_news else Decision()
+        soon = dict.fromkeys((*watch.placer.wanted, *decision.moves), SOON)
+        watch.explained = explain(surveyor, watch.failures | soon)
         if not has_news:
             return False
-        decision = watch.placer.decide(context.now, surveyor.survey)
         yield from self._carry_out(watch, surveyor, decision)
         return not watch.placer.is_pending and any(e.value for e in watch.measured.rates.values())
 
@@ -206,6 +211,7 @@ class AutomaticPlacement:
                     watch.failures[move] = f"it could not move to {to!r}: {error}".removesuffix(".")
                     watch.expiry[move] = context.now + REST
                 return
+            watch.explained.pop(step.name, None)
             log.info("%r has moved to %r: %s", step.name, to, decision.reason)
             events = watch.measured.loads.get(step.name, StepLoad()).events
             if layout.room(at) < 0 and events:  # it returns when it has fewer events

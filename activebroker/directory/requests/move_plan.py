@@ -198,7 +198,9 @@ def plan_move(
         for stage in old:
             graph.displace(channel, stage.id)
         channel.left.update({each.id: each for each in old_outlets if not each.drained})
+        is_automatic = channel.placement.is_automatic
         channel.placement = Placement(request.to, request.to, "", stays, channel.stages)
+        channel.placement.is_automatic = is_automatic
         channel.stay.generation, channel.stay.moved_as = generation, None
         for stage in new:
             channel.stages[stage.id] = stage

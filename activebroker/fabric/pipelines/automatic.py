@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from dataclasses import replace as replace_recorded
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec.structs import replace
 
@@ -71,8 +71,8 @@ def split_windows(steps: list[Recorded], last: Revision | None, is_automatic: bo
     for number, each in enumerate(steps):
         if _is_near(each.step, own - near, read) and _allows_partial(each):
             each.step = replace(each.step, split="possible")
-            has_run = code_of(each.step) in earlier
-            if not has_run and (is_automatic or "made" in earlier.values()):
+            is_likely = (is_automatic and each.step.at == ANYWHERE) or "made" in earlier.values()
+            if is_likely and code_of(each.step) not in earlier:
                 steps[number] = _with_partial(each, True)
 
 
@@ -82,7 +82,8 @@ def keep_splits(steps: list[Recorded], info: PipelineInfo, is_automatic: bool) -
     before = {each.name: each.split for each in (info.last.steps if info.last else ())}
     for number, each in enumerate(steps):
         name = each.step.name
-        wanted = before.get(name) == "made" if name in info.running else is_automatic
+        wanted = is_automatic and each.step.at == ANYWHERE
+        wanted = before.get(name) == "made" if name in info.running else wanted
         if each.step.split and wanted != (each.step.split == "made"):
             steps[number] = _with_partial(each, wanted)
 
@@ -97,7 +98,7 @@ def _allows_partial(recorded: Recorded) -> bool:
 def _with_partial(recorded: Recorded, partial: bool) -> Recorded:
     step, packed = recorded.step, recorded.packed
     assert packed is not None and recorded.pack is not None
-    window = copy.copy(getattr(packed.filter, "whole"))  # noqa: B009
+    window: Any = copy.copy(getattr(packed.filter, "whole", packed.filter))
     window.partial = partial
     with suppress(InvalidFilter):
         packed = recorded.pack(window, [(step.parents[0], recorded.inputs[0])])
