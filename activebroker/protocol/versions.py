@@ -133,7 +133,6 @@ ADDITIONS: dict[str, Added] = {
     # Each zone
     "Shard.zones": Added(PLACEMENT),
     "PipelineInfo.zones": Added(PLACEMENT, ignorable=True),
-    "Device.zone": Added(PLACEMENT, ignorable=True),
 }
 
 
