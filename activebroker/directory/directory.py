@@ -242,9 +242,7 @@ class Directory:
         )
         self._at_readers = ReaderPlacement(context, queue, self._moves, self._sources, self._whole)
         self._followers = Followers(context, queue, self._moves, self._whole)
-        self._automatic = AutomaticPlacement(
-            context, queue, self._moves, lambda body, done, own: self._submit(body, done, "", own)
-        )
+        self._automatic = AutomaticPlacement(context, queue, self._moves, self._submit)
         self._evacuation = Evacuation(context, queue, self._moves, self._scheduler, self._whole)
         self._derivations = Derivations(
             context, wiring, teardown, placement, self._leases, self._sources, self._pools

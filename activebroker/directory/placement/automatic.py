@@ -43,7 +43,7 @@ PERIOD, LONGEST_PERIOD = 1.0, 5.0  # seconds between looks: while something may 
 REST = 300.0  # seconds for which a place is not tried again after it has refused a step
 GLANCE = 1.0  # seconds for which a pipeline without a watch is measured for a report
 SOON = "it moves soon, if the saving lasts"
-Submit = Callable[[Move, Done, Change[object]], None]
+Submit = Callable[[Move, Done, str, Change[object]], None]
 
 
 @dataclass(slots=True, eq=False)
@@ -204,7 +204,7 @@ class AutomaticPlacement:
             body = Move(step.name, to, context.me, CHANGE_TIMEOUT)
             change = self._move_if_due(watch, surveyor, step, body)
             try:
-                yield Until(lambda done: self._submit(body, done, change))  # noqa: B023
+                yield Until(lambda done: self._submit(body, done, "", change))  # noqa: B023
             except ActiveBrokerError as error:
                 log.warning("%r has not moved to %r: %s", step.name, to, error)
                 if error.cause not in (*PASSING, Cause.HELD_UP):
