@@ -1,0 +1,1 @@
+"""Bytes on limited links: a pipeline that places itself, beside placements by hand."""
