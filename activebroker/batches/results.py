@@ -16,7 +16,8 @@ from activebroker.core.limits import MAX_BATCH_BYTES
 from activebroker.events import JSON, EventType, from_table
 from activebroker.events.batch import Batch, Mask, concat
 from activebroker.events.builder import encode, with_header
-from activebroker.events.columns.kinds import Misfit, Origin
+from activebroker.events.columns.kinds import KIND, Misfit, Origin
+from activebroker.events.columns.nested_arrays import NESTED_ARRAY
 from activebroker.events.columns.records import Record
 from activebroker.events.types import refusal
 from activebroker.filters.filter import refuse_unrun
@@ -165,7 +166,8 @@ def _fields(columns: dict[str, Any], frame: Frame, record: Record) -> dict[str, 
     for name, kind in record.fields.items():
         if (values := given[name] if name in given else frame.column(name)) is None:
             continue
-        if isinstance(values, np.ndarray) and values.ndim == 1:
+        holds_arrays = kind.metadata.get(KIND) == NESTED_ARRAY
+        if isinstance(values, np.ndarray) and values.ndim == 1 and not holds_arrays:
             values = pa.array(values, from_pandas=kind.nullable)
             if in_utc and pa.types.is_timestamp(values.type) and getattr(kind.arrow, "tz", None):
                 values = values.cast(kind.arrow)

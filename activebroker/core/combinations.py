@@ -66,7 +66,7 @@ class Feature(Enum):
     UNTYPED = "an untyped channel"
     SOURCE = "a source"
     RELAY = "a relay"
-    SIBLINGS = "a `flat_map` at the readers above it"
+    SIBLINGS = "a `flat_map` above it that is pure, or at the readers"
     AT_DEVICE = 'a filter at `"supplier"` in a process with a spool'
     ABSENT_DEVICE = "state at a device that is away"
     LENT = "state at a small device, for another key or kind of filter, or a second `migrate`"
@@ -225,7 +225,8 @@ REFUSALS = (
         (F.LOG, F.JOIN, F.KEY_GROUPS, F.WEBHOOK),
         (F.SIBLINGS,),
         "such a step needs an offset for each event",
-        "Declare the step in the pipeline, or give the `flat_map` an `at=` of its own",
+        "Declare both in one pipeline. Or give the `flat_map` `stateless=True` in place of "
+        "`pure=True`, and in a pipeline an `at=` of its own",
     ),
     Refusal(
         (F.KEYED,),

@@ -60,6 +60,7 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.specs import LogSpec, Ordering
 from activebroker.shipping.analysis.predicates import analyse
+from activebroker.shipping.analysis.siblings import for_pushdown
 from activebroker.shipping.each import pack_each
 from activebroker.shipping.envelopes.lineage import Fields
 from activebroker.shipping.filter_spec import FilterSpec
@@ -311,7 +312,10 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
 
         The type of the results is `output`, or else the function's return annotation, or else the
         class that it evidently returns, or else `Json`. A result of another type is a dead letter.
-        The other `options` and the errors are those of `derive` and `Map`.
+
+        `pure=True` promises that the function has no state and no effects. Conditions on the fields
+        that it copies then go upstream, and it does not run for results that nobody wants. The
+        other `options` and the errors are those of `derive` and `Map`.
         """
         return self._transform(Map, function, output=output, **options)
 
@@ -428,6 +432,10 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         return channel
 
     def _deploy(self, packed: Packed, wanted: Wanted) -> Channel:
+        if not wanted.since:
+            key = self._membership.signing_key
+            envelope = for_pushdown(packed.envelope, packed.filter, packed.output, key)
+            packed = packed._replace(envelope=envelope)
         if wanted.backfill is None:
             return self._request(packed, wanted)
         backfills, replays = self._membership.backfills, wanted.since.get(self.name) is not None

@@ -88,6 +88,7 @@ class MapOptions(Placement, total=False):
     """The keyword arguments of `Channel.map` that involve no content type."""
 
     stateless: bool
+    pure: bool
     on_error: Literal["skip", "stop"]
 
 

@@ -60,7 +60,12 @@ def parameters(cls: type) -> tuple[str, ...]:
 
 
 def is_stateless(cls: type) -> bool:
-    return bool(_setting(cls, "stateless", False))
+    return is_pure(cls) or bool(_setting(cls, "stateless", False))
+
+
+def is_pure(cls: type) -> bool:
+    """Whether this very class declares itself pure: a subclass may have added state."""
+    return vars(cls).get("__pure__") is True
 
 
 def is_deterministic(cls: type) -> bool:

@@ -43,6 +43,10 @@ class FIFOFilter(Erased[T_contra]):
         though it has a cache, say, or loads a model in `on_start`. Spark may then give its events
         to any number of instances, in any order. It is ignored if the filter is `shared` or keyed,
         or has `on_end`, `on_idle` or an intercept hook.
+    `__pure__`
+        True promises that the filter is `stateless` and has no effects. It is then not sent the
+        events whose results nobody wants, as far as conditions on the fields that it copies tell.
+        It is ignored where `stateless` is, and subclasses do not inherit it.
     `deterministic`
         False: the filter may give other output for the same events, because it uses the system
         time, random numbers, a service, or the order in which suppliers are interleaved. Then its

@@ -119,6 +119,10 @@ ADDITIONS: dict[str, Added] = {
     "OldToken": Added(TOKENS, ignorable=True),
     "Invited.replaced": Added(TOKENS, ignorable=True),
     "Member.key": Added(TOKENS, ignorable=True),
+    #
+    # Pure filters
+    "Findings.copied": Added(PLACEMENT, ignorable=True),
+    "CopiedFields": Added(PLACEMENT, ignorable=True),
 }
 
 

@@ -17,6 +17,11 @@ from activebroker.records.plain import output_keys, plain
 
 Schema = dict[str, Any]
 DIALECT = "https://json-schema.org/draft/2020-12/schema"
+_COMPLEX: Schema = {
+    "type": "object",
+    "properties": {"real": {"type": "number"}, "imag": {"type": "number"}},
+    "required": ["real", "imag"],
+}
 _SIMPLE: dict[pa.DataType, Schema] = {
     pa.bool_(): {"type": "boolean"},
     pa.string(): {"type": "string"},
@@ -81,10 +86,12 @@ class _Schemas:
             case "fixed":
                 items = [self.field(each, f"{path}{each.name}.") for each in arrow]
                 return {"type": "array", "prefixItems": items, **_length(len(items))}
-            case "array":
-                schema = _scalar(arrow.value_type)
+            case "array" | "ndarray":
+                while arrow.num_fields == 1:
+                    arrow = arrow.value_type
+                schema = _COMPLEX if pa.types.is_struct(arrow) else _scalar(arrow)
                 for size in reversed(json.loads(_meta(field, "activebroker.shape") or "[]")):
-                    schema = {"type": "array", "items": schema, **_length(size)}
+                    schema = {"type": "array", "items": schema, **(_length(size) if size else {})}
                 return schema
         if pa.types.is_list(arrow):
             return {"type": "array", "items": self.field(arrow.value_field, path)}

@@ -65,6 +65,8 @@ def plain(value: Any, kept: frozenset[type] = _SAME) -> Any:
         return sorted(items, key=lambda item: (type(item).__name__, _order(item)))
     if isinstance(value, np.ndarray | np.generic):
         return plain(value.tolist(), kept)
+    if isinstance(value, complex):
+        return {"real": plain(value.real, kept), "imag": plain(value.imag, kept)}
     if isinstance(value, bytes | bytearray | memoryview):
         return base64.b64encode(value).decode()
     if isinstance(value, date | time):

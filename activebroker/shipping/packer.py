@@ -41,6 +41,7 @@ from activebroker.filters.needs import needs_of
 from activebroker.filters.shared import shared_objects
 from activebroker.filters.tables.checks import check_times
 from activebroker.filters.tables.table import pickled_tables
+from activebroker.filters.transforms.map import FlatMap
 from activebroker.filters.transforms.transform import BatchTransform
 from activebroker.pickling.definitions import subtypes
 from activebroker.pickling.identity import (
@@ -53,6 +54,7 @@ from activebroker.pickling.identity import (
 from activebroker.pickling.imports import imports_after
 from activebroker.pickling.pickler import dump_code
 from activebroker.shipping.analysis.column_obstacles import why_python
+from activebroker.shipping.analysis.declared_purity import copied_by, counts_as_pure
 from activebroker.shipping.analysis.expressions import expressions_of
 from activebroker.shipping.analysis.projection import FieldUsage, chosen_by, only_looks, sent
 from activebroker.shipping.analysis.purity import with_digest
@@ -156,14 +158,15 @@ def pack(
         calls, needs = Calls.of(options), options.get("needs", needs)
         commits |= bool(tables) or not options.get("deterministic")  # a call may see two versions
         stateful = extraction.stateful
-        if (function := spec.written) is not spec.cls:
+        if (function := spec.written) is not spec.cls and not counts_as_pure(spec):
             stateful = not (is_per_place(function) or is_stateless(type(function)))
         extraction = replace(extraction, exact=False, reads=None, stateful=stateful)
     outputs = None
     if extraction.outputs is not None and not commits:
         outputs = tuple(PackedOutput.of(each, input_type, output) for each in extraction.outputs)
     # Other parameters may lead to other paths, and a channel is in step for all its life or never.
-    in_step = extraction.in_step or (outputs is not None and not parameters(spec.cls))
+    is_fixed = not (parameters(spec.cls) or isinstance(spec.instance, FlatMap))
+    in_step = extraction.in_step or (outputs is not None and is_fixed)
     unsigned = Envelope(
         name=spec.name,
         source=extraction.source if spec.operator is None else spec.operator.describe(),
@@ -228,6 +231,7 @@ def pack(
         why_no_program=encodable(why_not),
         key=repr(declared_key(spec.cls)) if keyed else "",
         is_timed=is_timed(spec.cls),
+        copied=None if parents else copied_by(spec, extraction, input_type, output),
     )
     unsigned = msgspec.structs.replace(unsigned, findings=findings)
     if not spec.lineage.partitioned:

@@ -50,12 +50,34 @@ def joined(*paths: str) -> str:
     return ".".join(filter(None, paths))
 
 
-class _Body:
-    def __init__(self, function: FunctionType, is_frozen: bool) -> None:
-        source = trusted_source(function)
-        self._function, self._is_frozen, self._node = function, is_frozen, source.node
+class Body:
+    """The nodes of a function, and how often it binds each name. Raises Weaken."""
+
+    def __init__(self, function: FunctionType) -> None:
+        self._source = source = trusted_source(function)
+        self._function, self._node = function, source.node
         self._nodes, self._parents = source.walk(), source.file.parents
         self._bound = Counter(name for node in self._nodes for name in _bound_by(node))
+
+    def _global(self, node: ast.expr) -> object:
+        function = self._function
+        match node:
+            case ast.Name(name) if self._bound[name]:
+                return None
+            case ast.Name(name) if name in (free := function.__code__.co_freevars):
+                with suppress(ValueError):
+                    return (function.__closure__ or ())[free.index(name)].cell_contents
+            case ast.Name(name):
+                return function.__globals__.get(name, vars(builtins).get(name))
+            case ast.Attribute(owner, name) if type(module := self._global(owner)) is ModuleType:
+                return vars(module).get(name)
+        return None
+
+
+class _Body(Body):
+    def __init__(self, function: FunctionType, is_frozen: bool) -> None:
+        super().__init__(function)
+        self._is_frozen = is_frozen
         code = function.__code__
         self._argument = code.co_varnames[0] if code.co_argcount else ""
         self._values: dict[str, ast.expr] = {}
@@ -154,18 +176,6 @@ class _Body:
             case ast.List() | ast.Tuple() | ast.IfExp() | ast.BoolOp() as outer:
                 return not isinstance(self._parents.get(outer), ast.Return | ast.Lambda | ast.If)
         return False
-
-    def _global(self, node: ast.expr) -> object:
-        function = self._function
-        match node:
-            case ast.Name(name) if name in (free := function.__code__.co_freevars):
-                with suppress(ValueError):
-                    return (function.__closure__ or ())[free.index(name)].cell_contents
-            case ast.Name(name) if not self._bound[name]:
-                return function.__globals__.get(name, vars(builtins).get(name))
-            case ast.Attribute(owner, name) if type(module := self._global(owner)) is ModuleType:
-                return vars(module).get(name)
-        return None
 
 
 def _alternatives(node: ast.expr, many: bool) -> Iterator[ast.expr]:

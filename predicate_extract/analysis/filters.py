@@ -9,10 +9,12 @@ from types import FunctionType
 
 from predicate_extract.algebra import addresses
 from predicate_extract.algebra.functions import ATTRIBUTES
-from predicate_extract.algebra.header import HEADER
-from predicate_extract.algebra.predicate import Predicate
+from predicate_extract.algebra.header import HEADER, IS
+from predicate_extract.algebra.predicate import Predicate, Truthy
+from predicate_extract.algebra.simplify import disjunction
+from predicate_extract.algebra.substitution import rewritten
 from predicate_extract.algebra.tables import inverted
-from predicate_extract.algebra.terms import Call, Const, Field
+from predicate_extract.algebra.terms import Call, Const, Field, Term
 from predicate_extract.analysis.interpreter.arguments import (
     bound_arguments,
     default_values,
@@ -24,7 +26,14 @@ from predicate_extract.analysis.interpreter.statements import Point, Statements
 from predicate_extract.analysis.source.function import Code, code_of
 from predicate_extract.analysis.values.arithmetic import apply, is_ip
 from predicate_extract.analysis.values.content import Content, of_choice
-from predicate_extract.analysis.values.decision_tree import Leaf, Tree, bind, predicate_of, settle
+from predicate_extract.analysis.values.decision_tree import (
+    Leaf,
+    Tree,
+    bind,
+    branch,
+    predicate_of,
+    settle,
+)
 from predicate_extract.analysis.values.instance import FilterInstance, forwards
 from predicate_extract.analysis.values.kinds import (
     Choice,
@@ -55,6 +64,8 @@ class Found:
 class Analysis(Statements):
     """One run over one filter, or one function of the content."""
 
+    _reads_subtypes = True
+
     def __init__(
         self,
         content: Content,
@@ -64,6 +75,7 @@ class Analysis(Statements):
     ) -> None:
         super().__init__(content, ignore_effects, hazards)
         self._instance = instance
+        self._numbers: dict[Term, str] = {}  # the fields of subtypes that are an int or a float
         if instance is not None:
             instance.evaluate = self._initial
 
@@ -127,6 +139,7 @@ class Analysis(Statements):
         text = code.name if code is not None else ""
         predicate, reasons = predicate_of(tree, Reason(line, text, "too-large", _TOO_LARGE))
         whole, notes = inverted(settle(predicate)), self.notes
+        whole = rewritten(whole, self._as_declared) if self._numbers else whole
         read = set(whole.fields())
         tests = {node for test, node in notes.tests if not read.isdisjoint(test.fields())}
         lines = tuple(sorted({line for node in tests for line in _lines_of(node)}))
@@ -216,6 +229,8 @@ class Analysis(Statements):
                 return self._read(self._instance.attribute(name), Symbol.SELF, node, frame, state)
             case Super(cls):
                 return Leaf(Got(self._of_parent(cls, name), state))
+            case Field(()) if self._reads_subtypes and (added := self.content.subtypes_with(name)):
+                return self._of_subtypes(name, *added, node, frame, state)
             case Field():
                 return self._read(self.content.member(owner, name), owner, node, frame, state)
             case Choice():
@@ -227,6 +242,26 @@ class Analysis(Statements):
             case Call() | Const() if name in ATTRIBUTES:
                 return Leaf(Got(apply(name, owner), state))
         raise Weaken("unsupported", f"the attribute {name} is not one of the content")
+
+    def _of_subtypes(
+        self, name: str, owners: list[type], cls: type, node: ast.AST, frame: Frame, state: State
+    ) -> Tree[Got]:
+        """Read a field that only some subtypes have. Events of the others are kept."""
+        field, names = Field((name,)), [owner.__name__ for owner in owners]
+        if cls in (int, float):
+            self._numbers[field] = cls.__name__
+        weaken = Weaken("subtype", f"only events of {', '.join(names)} have the field {name}")
+        self.note(weaken, node, frame)
+        has_field = disjunction(*(Truthy(IS.step(each)) for each in names))
+        return branch(has_field, Leaf(Got(field, state)), self.stop(weaken, node, frame))
+
+    def _as_declared(self, term: Term) -> Term | None:
+        """Convert a subtype's number where a function takes it. The publisher's version of the
+        subtype may have an int for a float, or the reverse, which only compare alike."""
+        if not isinstance(term, Call):
+            return None
+        args = (Call(self._numbers[e], (e,)) if e in self._numbers else e for e in term.args)
+        return Call(term.function, tuple(args))
 
     def _read(
         self, found: Value | Code, owner: Value, node: ast.AST, frame: Frame, state: State

@@ -67,6 +67,8 @@ def outputs_of(
 
 
 class Outputs(Analysis):
+    _reads_subtypes = False  # terms are checked against the schema, which lacks their fields
+
     def __init__(self, content: Content, instance: FilterInstance | None, harmless: bool) -> None:
         super().__init__(content, instance)
         self._harmless = harmless

@@ -13,7 +13,15 @@ from activebroker.directory.topology.channels import Derived
 from activebroker.events import TypeDescription, schema_of
 from activebroker.matching import EVERYTHING, Interest, union
 from activebroker.matching.assumptions import contradicts
-from activebroker.matching.interest import MOST_CLOCKS, Clock, Paced, interest_in, projected
+from activebroker.matching.interest import (
+    MOST_CLOCKS,
+    Clock,
+    Paced,
+    interest_in,
+    projected,
+    sufficient,
+)
+from activebroker.shipping.envelopes.copied_fields import CopiedFields
 from activebroker.shipping.envelopes.outputs import PackedOutput
 from predicate_extract import TRUE, Field, PredicateFormatError, intersection, precondition
 from predicate_extract.algebra.projection import text
@@ -33,7 +41,8 @@ def demand(channel: Derived, unite: Callable[[Iterable[Interest]], Interest] = u
     passes_rows = envelope.passes_on and chooses and envelope.projection is not None
     fields, wanted = wanted.fields if passes_rows else None, projected(wanted, None)
     if not _only_selects(channel) and (wanted := replace(wanted, any_of=None)) != EVERYTHING:
-        wanted = _rewritten(wanted, envelope.outputs, envelope.output, envelope.input)
+        copied = envelope.findings and envelope.findings.copied
+        wanted = _rewritten(wanted, envelope.outputs, envelope.output, envelope.input, copied)
     return replace(wanted, fields=fields, paced=paced)
 
 
@@ -174,11 +183,15 @@ def _rewritten(
     outputs: tuple[PackedOutput, ...],
     type: TypeDescription,
     input: TypeDescription | None,
+    copied: CopiedFields | None = None,
 ) -> Interest:
     try:
         unpacked = [each.unpack() for each in outputs]
         if contradicts(schema := schema_of(type), wanted.assumes):
             return EVERYTHING
-        return interest_in(precondition(wanted.whole, unpacked, schema).to_json(), input)
+        needed = precondition(wanted.whole, unpacked, schema)
+        if copied is not None and input is not None:
+            needed &= copied.precondition(wanted.whole, schema_of(input), schema)
+        return interest_in(sufficient(needed), input)
     except (PredicateFormatError, ProtocolError):  # of another release
         return EVERYTHING

@@ -33,6 +33,7 @@ from activebroker.events.columns.kinds import Kind, Misfit, shown
 from activebroker.events.columns.libraries import model_of
 from activebroker.events.columns.models import DataclassModel, Model
 from activebroker.events.columns.nested import ArrayOf, ListOf, Maybe, Struct
+from activebroker.events.columns.nested_arrays import NestedArrayOf
 from activebroker.events.columns.records import Record
 from activebroker.events.columns.values import SPELLED, Duration, Either, OneOf, Spelled, TimeOfDay
 
@@ -79,21 +80,27 @@ class Precision:
 
 @dataclasses.dataclass(frozen=True, slots=True, init=False)
 class Shape:
-    """Sets the shape and dtype of a numpy array field: `Shape(100)`, `Shape(3, 4, dtype="f4")`."""
+    """Sets the shape and dtype of a numpy array field: `Shape(100)`, `Shape(3, 4, dtype="f4")`.
 
-    dims: tuple[int, ...]
+    None stands for a size that varies from event to event: `Shape(None, 3, dtype="complex64")`.
+    """
+
+    dims: tuple[int | None, ...]
     dtype: str
 
-    def __init__(self, *dims: int, dtype: str = "float64") -> None:
-        if not dims or any(dim < 1 for dim in dims) or math.prod(dims) >= 2**31:
-            raise EventTypeError(f"Shape{dims}: give one or more sizes, each at least 1")
+    def __init__(self, *dims: int | None, dtype: str = "float64") -> None:
+        sizes = [dim for dim in dims if dim is not None]
+        are_sizes = all(isinstance(size, int | np.integer) and size >= 1 for size in sizes)
+        if not dims or not are_sizes or math.prod(sizes) >= 2**31:
+            raise EventTypeError(f"Shape{dims}: give one or more sizes, each at least 1, or None")
         try:
-            pa.from_numpy_dtype(numeric := np.dtype(dtype))
-            if numeric.kind not in "biuf":
+            numeric = np.dtype(dtype)
+            pa.from_numpy_dtype(np.finfo(numeric).dtype if numeric.kind == "c" else numeric)
+            if numeric.kind not in "biufc":
                 raise TypeError
         except (TypeError, pa.ArrowNotImplementedError):
             raise EventTypeError(
-                f"Shape(dtype={dtype!r}): use a bool, int or float of numpy"
+                f"Shape(dtype={dtype!r}): use a bool, int, float or complex of numpy"
             ) from None
         object.__setattr__(self, "dims", tuple(dims))
         object.__setattr__(self, "dtype", numeric.newbyteorder("=").name)
@@ -297,7 +304,9 @@ def _either(kinds: dict[Any, Kind]) -> Kind:
 
 def _marked(base: object, mark: _Mark | None) -> Kind:
     if isinstance(mark, Shape):
-        return ArrayOf(mark.dims, np.dtype(mark.dtype))
+        sizes, dtype = tuple(filter(None, mark.dims)), np.dtype(mark.dtype)
+        is_flat = sizes == mark.dims and dtype.kind != "c"
+        return ArrayOf(sizes, dtype) if is_flat else NestedArrayOf(mark.dims, dtype)
     if isinstance(mark, Precision):
         return scalars.Decimals(mark.digits, mark.scale)
     if isinstance(mark, Zone):

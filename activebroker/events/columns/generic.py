@@ -23,6 +23,7 @@ from activebroker.events.columns.containers import COLLECTIONS, OPTIONAL_KEY
 from activebroker.events.columns.json_text import Json
 from activebroker.events.columns.kinds import ITEMS
 from activebroker.events.columns.libraries import model_of
+from activebroker.events.columns.nested_arrays import NESTED_ARRAY
 from activebroker.events.columns.rows import MARK, with_items
 from activebroker.events.columns.values import LITERAL, SPELLED
 
@@ -122,9 +123,10 @@ def annotation_of(field: pa.Field) -> Any:
         annotation = described_class(metadata[b"activebroker.name"].decode(), tuple(members))
     elif kind == "json":
         annotation = Json
-    elif kind == "array":
+    elif kind in ("array", NESTED_ARRAY):
         dims = json.loads(metadata[b"activebroker.shape"])
         dtype = _FLOATS.get(item := str(field.type.value_type), item)
+        dtype = metadata.get(b"activebroker.dtype", b"").decode() or dtype
         annotation = Annotated[np.ndarray, Shape(*dims, dtype=dtype)]
     elif kind == "struct":
         name, fields = metadata[b"activebroker.name"].decode(), list(field.type)
@@ -186,6 +188,9 @@ def annotation_name(field: pa.Field) -> str:
         name = SPELLED.get(kind, Json).__name__
     elif (values := literals_of(field)) is not None:
         name = f"Literal{values}"
+    elif kind == NESTED_ARRAY:
+        dims = json.loads(metadata[b"activebroker.shape"])
+        name = f"ndarray {metadata[b'activebroker.dtype'].decode()}{dims}"
     elif pa.types.is_list(arrow):
         name = (
             f"{kind or 'list'}[{annotation_name(arrow.value_field)}{', ...' * (kind == 'tuple')}]"

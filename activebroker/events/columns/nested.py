@@ -206,8 +206,20 @@ def is_list(arrow: pa.DataType) -> bool:
     )
 
 
+def exact_numbers(given: npt.NDArray[Any], dtype: np.dtype[Any]) -> npt.NDArray[Any] | None:
+    """Convert an array of Python's objects to a dtype; None if that would change a value."""
+    if set(map(type, given.flat)) <= ({bool} if dtype == np.bool_ else {int, float}):
+        with suppress(OverflowError, ValueError), np.errstate(all="ignore"):
+            array = given.astype(dtype)
+            # A float32 is the number that it is written as.
+            pairs = zip(given.flat, array.flat, strict=True)
+            if all(a == b.item() or (b.dtype.kind == "f" and str(a) == str(b)) for a, b in pairs):
+                return array
+    return None
+
+
 class ArrayOf(Kind):
-    """A numpy array of fixed shape and dtype. Read back, it is a read-only view of the batch."""
+    """A real numpy array of fixed shape. Read back, it is a read-only view of the batch."""
 
     hashable = False
 
@@ -241,15 +253,10 @@ class ArrayOf(Kind):
         if not (origin.is_outside and isinstance(value, list)):
             return self.fit(value)
         given = np.array(value, object)
-        kinds = {bool} if self.dtype == np.bool_ else {int, float}
-        if given.shape != self.shape or not set(map(type, given.flat)) <= kinds:
+        if given.shape != self.shape:
             raise Misfit.of(self.expected, value)
-        with suppress(OverflowError, ValueError), np.errstate(all="ignore"):
-            array = given.astype(self.dtype)
-            # A float32 is the number that it is written as.
-            pairs = zip(given.flat, array.flat, strict=True)
-            if all(a == b.item() or (b.dtype.kind == "f" and str(a) == str(b)) for a, b in pairs):
-                return array
+        if (array := exact_numbers(given, self.dtype)) is not None:
+            return array
         raise Misfit.of(self.expected, value, f"{self.dtype} cannot hold each of its numbers")
 
     def encode(self, values: list[Any]) -> pa.Array:

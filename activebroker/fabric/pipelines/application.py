@@ -41,6 +41,7 @@ from activebroker.fabric.pipelines.matching import name_steps
 from activebroker.fabric.pipelines.migrations import MigrationHistory, check_migrations
 from activebroker.fabric.pipelines.places import check_places, is_away
 from activebroker.fabric.pipelines.recording import Recorded, RecordingFabric, Target
+from activebroker.fabric.pipelines.sibling_obstacles import with_pure_siblings
 from activebroker.fabric.pipelines.tables import limit_of
 from activebroker.fabric.requests.migration import migrate_ahead
 from activebroker.fabric.session.membership import Membership
@@ -158,7 +159,8 @@ def carry_out(
     before = info.last.place if info.last else None
     place = continuing(recorder.recording.place, before) or before
     division = divide(steps, place, info, key)
-    steps = division.steps
+    running = {name: each.step for name, each in info.running.items()}
+    steps = with_pure_siblings(division.steps, running, key)
     holds = any(at.holds for each in steps for at in each.step.since.values())
     if holds and (place is not None or any(each.step.shard for each in steps)):
         raise InvalidOption(

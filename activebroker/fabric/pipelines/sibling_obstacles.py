@@ -1,13 +1,16 @@
-"""What keeps a `flat_map` from the readers: a step below it that cannot take siblings."""
+"""What makes a `flat_map` count its output: a step below it that cannot take siblings."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from msgspec import structs
 
 from activebroker.fabric.pipelines.predecessors import whole_name
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.protocol.pipelines import Step
-from activebroker.shipping.analysis.siblings import has_subtypes
+from activebroker.shipping.analysis.siblings import for_pushdown, has_subtypes
 
 
 def makes_siblings(step: Step | None) -> bool:
@@ -31,6 +34,24 @@ def sibling_obstacles(layout: Iterable[Recorded], running: Mapping[str, Step]) -
             is_maker = makes_siblings(step) or makes_siblings(running.get(step.name))
             makers[step.name] = above + [step.name] * is_maker
     return found
+
+
+def with_pure_siblings(
+    layout: Sequence[Recorded], running: Mapping[str, Step], key: bytes
+) -> list[Recorded]:
+    """Return a layout in which each pure `flat_map` has siblings, if the steps below allow that. A
+    running step keeps its kind of offsets."""
+
+    def marked(recorded: Recorded) -> Recorded:
+        step, packed = recorded.step, recorded.packed
+        is_free = step.name not in running or makes_siblings(running[step.name])
+        if not (packed and step.envelope and is_free) or step.shard or step.since:
+            return recorded
+        envelope = for_pushdown(step.envelope, packed.filter, packed.output, key)
+        return replace(recorded, step=structs.replace(step, envelope=envelope))
+
+    unsuited = sibling_obstacles(map(marked, layout), running)
+    return [each if each.step.name in unsuited else marked(each) for each in layout]
 
 
 def _needs_offsets(recorded: Recorded) -> bool:

@@ -13,6 +13,7 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events import Event, EventType, Json
 from activebroker.events.columns.libraries import model_of
 from activebroker.filters.call_options import is_async
+from activebroker.filters.declarations import is_pure
 from activebroker.filters.filter import refuse_unrun
 from activebroker.filters.needs import Needs
 from activebroker.filters.transforms.booleans import returns_boolean
@@ -31,7 +32,8 @@ from predicate_extract import Extraction
 class Map(Transform):
     """The filter of `Channel.map`, for `upgrade`, `activebroker run`, tests and Spark's `apply`.
 
-    `stateless`, `deterministic`, `on_error` and `needs` are as the attributes of a `FIFOFilter`.
+    `stateless`, `deterministic`, `on_error` and `needs` are as the attributes of a `FIFOFilter`,
+    and `pure` is as its `__pure__`.
     """
 
     _many: ClassVar[bool] = False
@@ -45,6 +47,7 @@ class Map(Transform):
         *,
         output: Any = None,  # a class; `Json` is none to a type checker
         stateless: bool = False,
+        pure: bool = False,
         deterministic: bool | None = None,
         on_error: Literal["skip", "stop"] = "skip",
         needs: Needs | None = None,
@@ -57,10 +60,14 @@ class Map(Transform):
                 self._closer = closer
         usual = {"stateless": False, "deterministic": not is_async(function), "on_error": "skip"}
         deterministic = not is_async(function) if deterministic is None else deterministic
-        if {type(stateless), type(deterministic)} != {bool} or not isinstance(needs, Needs | None):
-            raise InvalidFilter("stateless and deterministic are True or False; needs is a Needs.")
+        are_flags = all(type(flag) is bool for flag in (stateless, pure, deterministic))
+        if not are_flags or not isinstance(needs, Needs | None):
+            raise InvalidFilter(
+                "stateless, pure and deterministic are True or False; needs is a Needs."
+            )
         given = {
             "stateless": stateless,
+            "__pure__": pure or None,
             "deterministic": deterministic,
             "on_error": on_error,
             "needs": needs,
@@ -72,6 +79,7 @@ class Map(Transform):
             return None
         names = "stateless", "deterministic", "on_error", "needs"
         options = {name: value for name, value in vars(type(self)).items() if name in names}
+        options["pure"] = is_pure(type(self))
         if not is_async(function) and needs != Needs():
             options.setdefault("needs", needs)
         kind = FlatMap if self._many else Map

@@ -9,6 +9,7 @@ Read `predicates.py` first: it yields the `Extraction` that most other files tak
 - `projection.py`: which fields the filter is sent.
 - `expressions.py`: whether expressions on columns can replace the code of a transform.
 - `column_obstacles.py`: why a filter is not vectorised, in words for the user.
+- `declared_purity.py`: what follows from `pure=True`.
 - `purity.py`: whether equal filters may share one run.
 - `siblings.py`: whether a `flat_map` can keep the offsets of its input.
 - `variables.py`, `unsaved_state.py`: state outside the filter's attributes, and its warning.

@@ -43,7 +43,7 @@ def expressions_of(spec: FilterSpec, input: EventType, found: Extraction) -> str
 def packed(exact: ExactTransform | None, input: EventType, output: EventType) -> str:
     """Encode a transform as JSON. Return an empty string unless its expressions alone can build
     events of the `output` type from those of the `input` type."""
-    if exact is None or not (_is_raw(input) and _is_raw(output)):
+    if exact is None or not (is_raw(input) and is_raw(output)):
         return ""
     for field in exact.fields():
         is_item = sum(field.keyed) == len(field.path)
@@ -81,7 +81,7 @@ def kind_at(events: EventType, field: Term | None = None) -> Kind | None:
     return kind if isinstance(field, Field | None) else None
 
 
-def _is_raw(events: EventType) -> bool:
+def is_raw(events: EventType) -> bool:
     """Whether contents of this type can be read and built without running code of their classes."""
     kind = kind_at(events)
     return events is JSON if kind is None else kind.is_raw

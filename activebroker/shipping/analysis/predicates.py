@@ -22,6 +22,7 @@ from activebroker.filters.log_types import LogTypeRule
 from activebroker.filters.transforms.map import Map
 from activebroker.filters.where import Where
 from activebroker.pickling.definitions import subtypes
+from activebroker.shipping.analysis.declared_purity import as_declared
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.shipping.validation import check_function
 from predicate_extract import TRUE, Extraction, Predicate
@@ -66,12 +67,12 @@ def extraction_of(
     schema, content = _known(input_type)
     if spec.transform is not None:
         extract = partial(predicate_extract.extract, schema=schema, content=content, header=header)
-        return spec.transform._extraction(extract, input_type, header)
+        return as_declared(spec, spec.transform._extraction(extract, input_type, header))
     target: object = spec.cls if spec.instance is None else spec.instance
     args = spec.args if spec.instance is None else ()
     if spec.cls is FunctionFilter:
         target, args = spec.args[0], ()
-    return predicate_extract.extract(
+    found = predicate_extract.extract(
         target,
         *args,
         schema=schema,
@@ -81,6 +82,7 @@ def extraction_of(
         event_channel=channel,
         carried_over=spec.carried,
     )
+    return as_declared(spec, found)
 
 
 def analyse_next(spec: FilterSpec, input_type: EventType) -> Extraction:

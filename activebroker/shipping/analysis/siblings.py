@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from activebroker.events import EventType
+from activebroker.filters.declarations import is_pure
 from activebroker.filters.transforms.map import FlatMap
 from activebroker.shipping.envelopes.signed_envelope import Envelope, signed
 from activebroker.shipping.filter_spec import FilterSpec
@@ -16,11 +17,22 @@ from activebroker.shipping.filter_spec import FilterSpec
 
 def with_siblings(envelope: Envelope, spec: FilterSpec, output: EventType, key: bytes) -> Envelope:
     """Mark the envelope of a `flat_map` as `in_step`, with siblings, if that lets the filter run at
-    the readers. Return any other envelope unchanged."""
+    the readers, or lets conditions pass it. Return any other envelope unchanged."""
     if envelope.in_step or envelope.lineage.counts or not isinstance(spec.instance, FlatMap):
         return envelope
     found = replace(envelope, in_step=True, lineage=replace(envelope.lineage, has_siblings=True))
+    if found.findings is not None:
+        why = "An upload could separate the results of one event."
+        found = replace(found, findings=replace(found.findings, program="", why_no_program=why))
     return signed(found, key) if found.is_repeatable and not has_subtypes(output) else envelope
+
+
+def for_pushdown(envelope: Envelope, filter: object, output: EventType, key: bytes) -> Envelope:
+    """Give a pure `flat_map` siblings, so that conditions pass it. If it counted its results, their
+    offsets would depend on which events it is sent."""
+    if not (isinstance(filter, FlatMap) and is_pure(type(filter))) or envelope.lineage.partitioned:
+        return envelope
+    return with_siblings(envelope, FilterSpec.of(filter), output, key)
 
 
 def counting(envelope: Envelope, key: bytes) -> Envelope:

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from activebroker.core.escaping import encodable
 from activebroker.filters.event_time.output_watermark import Copies, Disorder
+from activebroker.shipping.envelopes.copied_fields import CopiedFields
 from activebroker.shipping.envelopes.package_versions import Versions
 from predicate_extract import Extraction
 
@@ -43,6 +44,7 @@ class Findings(Struct, frozen=True, array_like=True, gc=False):
     why_no_program: str = ""
     key: str = ""  # tells keyed filters apart that cannot take over each other's state
     is_timed: bool = False  # it is keyed, and has a watermark
+    copied: CopiedFields | None = None  # by a filter that is declared pure
 
 
 def findings_of(found: Extraction, why_python: str, versions: Versions = ()) -> Findings:

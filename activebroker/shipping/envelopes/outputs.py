@@ -23,7 +23,10 @@ class PackedOutput(msgspec.Struct, frozen=True):
         fields = []
         for column in output_type.schema:
             term = output.fields.get(column.name)
-            if term is not None and (term := _stored(term, input_type.schema, column)) is not None:
+            if (
+                term is not None
+                and (term := stored_term(term, input_type.schema, column)) is not None
+            ):
                 fields.append((column.name, Defined(term).to_json()))
         return cls(output.when.to_json(), tuple(fields))
 
@@ -59,7 +62,7 @@ def _always_fits(term: object, inputs: pa.Schema, column: pa.Field) -> bool:
     return made in (("float", pa.float64()), ("str", pa.string()))  # an integer may overflow
 
 
-def _stored(term: Term, inputs: pa.Schema, column: pa.Field) -> Term | None:
+def stored_term(term: Term, inputs: pa.Schema, column: pa.Field) -> Term | None:
     """Return a term for the value that is read back after `term` is stored in `column`. Return None
     if the column may change the value, as it does a timestamp in another zone."""
     if isinstance(term, Field) and len(term.path) == 1 and term.path[0] in inputs.names:

@@ -55,7 +55,7 @@ def carried(arrow: pa.DataType) -> pa.DataType:
         return pa.binary()
     if pa.types.is_time(arrow) or pa.types.is_duration(arrow):
         return pa.int64()
-    return _within(arrow, carried)
+    return _WIDER.get(arrow) or _within(arrow, carried)
 
 
 def readable(arrow: pa.DataType) -> pa.DataType:

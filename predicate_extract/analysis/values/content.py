@@ -134,6 +134,20 @@ class Content:
             return False
         return issubclass(cls, self.cls) and all(len(each.__bases__) == 1 for each in _family(cls))
 
+    def subtypes_with(self, name: str) -> tuple[list[type], type] | None:
+        """The topmost subtypes that add a field, and the one simple class of its values. None if
+        the header cannot tell these subtypes, or if one of them reads the name in another way."""
+        if self.cls is None or name in self.names or not self.is_subtype(self.cls):
+            return None
+        having = [cls for cls in _family(self.cls) if name in _field_names(cls)]
+        hints = [_hints(cls).get(name) for cls in having]
+        if not hints or hints[0] not in (int, float, bool, str) or len(set(map(id, hints))) > 1:
+            return None
+        owners = [cls for cls in having if cls.__base__ not in having]
+        if self.cls in having or any(map(_reads_any, having)):
+            return None
+        return owners, hints[0]
+
     def is_dict(self, owner: Field) -> bool:
         """Whether the values of a field are dicts whose keys are fields, as of a TypedDict."""
         if self.schema is None:

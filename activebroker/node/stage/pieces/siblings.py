@@ -19,7 +19,7 @@ from activebroker.runners.results import Failure, RunResult
 
 APART = (
     "EventRefused: the results of one event are of several classes, or too large for a batch, so "
-    "they are dropped. Give the flat_map at the readers an at= of its own."
+    "they are dropped. Give the flat_map no pure=True, and in a pipeline an at= of its own."
 )
 
 
