@@ -432,7 +432,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         return channel
 
     def _deploy(self, packed: Packed, wanted: Wanted) -> Channel:
-        if not wanted.since:
+        if all(since is None for since in wanted.since.values()):
             key = self._membership.signing_key
             envelope = for_pushdown(packed.envelope, packed.filter, packed.output, key)
             packed = packed._replace(envelope=envelope)

@@ -29,6 +29,7 @@ from predicate_extract.analysis.values.instance import FilterInstance
 from predicate_extract.analysis.values.kinds import Choice
 from predicate_extract.report import Weaken
 
+_SCOPES = FunctionNode | ast.ClassDef
 _DICT_READERS = ("get", "copy", "keys", "values", "items")
 
 
@@ -80,12 +81,12 @@ class _Records(Body):
         code, nodes = function.__code__, self._source.file.nodes
         self._loads: dict[str, list[ast.expr]] = {}
         self._assigned: set[str | None] = set()
-        self._own: list[ast.AST] = []  # the nodes outside inner functions
-        for node in self._nodes[1:]:
-            inner = (
-                isinstance(e, FunctionNode | ast.ClassDef) for e in nodes.above(node, self._node)
-            )
-            self._own += [] if any(inner) else [node]
+        self._own = [  # the nodes outside inner functions
+            node
+            for node in self._nodes[1:]
+            if not any(isinstance(each, _SCOPES) for each in nodes.above(node, self._node))
+        ]
+        for node in self._nodes:
             match node:
                 case ast.Name(name, ast.Load()):
                     self._loads.setdefault(name, []).append(node)
@@ -206,17 +207,12 @@ class _Records(Body):
                 fields = fields | {name: self._copied(value)}
             elif (spread := self._record(value)) is None or spread.cls is not dict:
                 fields, keeps_others = {}, False
-            else:  # of its keys, only those of this content are surely known
-                kept = {name: spread.source(name) for name in (*fields, *spread.fields)}
-                if self._is_display(value):
-                    fields = fields | spread.fields
-                else:
-                    fields, keeps_others = kept, spread.keeps_others
+            elif isinstance(value, ast.Dict) and None not in value.keys:
+                fields = fields | spread.fields
+            else:  # it may have any key
+                fields = {name: spread.source(name) for name in (*fields, *spread.fields)}
+                keeps_others = spread.keeps_others
         return Record(fields, keeps_others, cls)
-
-    def _is_display(self, node: ast.expr) -> bool:
-        """Whether an expression is a dict of which all keys are written there."""
-        return isinstance(node, ast.Dict) and None not in node.keys
 
     def _copied(self, node: ast.expr) -> str | None:
         """Return the content's field whose value an expression has."""

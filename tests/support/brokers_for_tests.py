@@ -241,6 +241,17 @@ def leader(fabric: ab.Fabric) -> str:
     return name
 
 
+def python_events(fabric: ab.Fabric, channel: str) -> int:
+    """How many events the code of a channel's filter has seen, once it has seen any."""
+
+    def count() -> int:
+        stages = [each for node in fabric.status()["nodes"].values() for each in node["derivations"]]
+        return sum(each["python_events"] for each in stages if each["channel"] == channel)
+
+    seen: int = until(count, f"the code of {channel} has seen events")
+    return seen
+
+
 def until(true: Callable[[], Any], what: str, patience: float = PATIENCE) -> Any:
     """Look until something is true; return it."""
     end = time.monotonic() + patience

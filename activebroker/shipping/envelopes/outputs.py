@@ -23,10 +23,8 @@ class PackedOutput(msgspec.Struct, frozen=True):
         fields = []
         for column in output_type.schema:
             term = output.fields.get(column.name)
-            if (
-                term is not None
-                and (term := stored_term(term, input_type.schema, column)) is not None
-            ):
+            term = None if term is None else stored_term(term, input_type.schema, column)
+            if term is not None:
                 fields.append((column.name, Defined(term).to_json()))
         return cls(output.when.to_json(), tuple(fields))
 

@@ -132,6 +132,7 @@ class Chain:
             late=link.late,
             at_readers=link.at_supplier and self.job.readers > 0,
             siblings=link.siblings,
+            pure=link.pure,
         )
 
     def _failure(self, link: Link) -> type[Exception] | None:

@@ -109,6 +109,7 @@ class Code(NamedTuple):
     late: str = "event"
     at_readers: bool = False
     siblings: bool = False
+    pure: bool = False
 
     @property
     def type(self) -> EventType:
@@ -264,7 +265,7 @@ def _function(code: Code, version: int, table: Any) -> Any:
     if code.kind != "model":
         cls = Map if code.kind == "map" else FlatMap
         is_stateless = code.partitioned or code.at_readers or not code.failure
-        return cls(function, output=output, stateless=is_stateless)
+        return cls(function, output=output, stateless=is_stateless, pure=code.pure)
     return MapBatches(
         function,
         batch_size=functions.BATCH_SIZE,

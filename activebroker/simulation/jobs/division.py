@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from itertools import takewhile
 
@@ -49,6 +49,7 @@ def with_division(scenario: Scenario, features: Collection[Feature]) -> Scenario
         )
         job = replace(job, links=tuple(halved))
         add("move shards", pick((0, 1, 2)))
+    job = replace(job, links=_with_pure_steps(random.Random(f"pure {scenario.seed}"), job))
     steps.sort(key=lambda step: step.at)
     return replace(scenario, options=options, steps=tuple(steps), job=job)
 
@@ -69,14 +70,31 @@ def _with_siblings(rng: random.Random, job: Job, may_fail: bool) -> tuple[Link, 
         return job.links
     near = takewhile(lambda e: e.kind in REPEATABLE and e.at_supplier, job.links)
     depth = rng.randint(0, len(list(near)))
-    for link in job.links[depth:]:
-        if link.groups or link.kind in (*JOINS, "log"):
-            return job.links
-        if link.kind in (*ALIGNED, "keyed", "arrival", "twice"):  # it counts its output
-            break
+    if not _take_siblings(job.links[depth:]):
+        return job.links
     fails = may_fail and not job.kills and rng.random() < 0.3
     new = Link("flat_map", rng.randrange(64), at_supplier=True, fails=fails, siblings=True)
     return *job.links[:depth], new, *job.links[depth:]
+
+
+def _with_pure_steps(rng: random.Random, job: Job) -> tuple[Link, ...]:
+    """Half of the maps that never fail are pure. Such a `flat_map` has siblings where it can."""
+    links = list(job.links)
+    for depth, link in enumerate(links):
+        if link.kind in ("map", "flat_map") and not link.fails and rng.random() < 0.5:
+            is_plain = not (link.groups or link.awaits or link.reads or job.asks)
+            keeps_offsets = link.kind == "flat_map" and is_plain and _take_siblings(links[depth:])
+            links[depth] = replace(link, pure=True, siblings=link.siblings or keeps_offsets)
+    return tuple(links)
+
+
+def _take_siblings(links: Iterable[Link]) -> bool:
+    for link in links:
+        if link.groups or link.kind in (*JOINS, "log"):
+            return False
+        if link.kind in (*ALIGNED, "keyed", "arrival", "twice"):  # it counts its output
+            break
+    return True
 
 
 def _at_readers(rng: random.Random, job: Job, may_fail: bool) -> tuple[Link, ...]:

@@ -107,6 +107,7 @@ class Link:
     shards: int = 0  # only of the last link, which then is never changed
     halves: int = 0  # the shards of a partial window's first half; it is never changed either
     siblings: bool = False  # a `flat_map` that keeps the offsets of its input
+    pure: bool = False  # a `map` or `flat_map` that is declared so
 
     @property
     def is_divided(self) -> bool:

@@ -50,7 +50,7 @@ from activebroker.spark.pipeline.rows import (
 )
 from activebroker.spark.pipeline.shuffle import buckets_of, shuffled, time_in_sql, told
 from activebroker.spark.pipeline.stamps import FITS, stamp_fields
-from activebroker.spark.pipeline.steps import Step
+from activebroker.spark.pipeline.steps import Step, wanted_by
 from activebroker.spark.pipeline.tables import JoinedChain, with_rows
 from activebroker.spark_engine.jobs import executors
 
@@ -98,11 +98,13 @@ class Assembly:
         before, steps, (below, target) = pending.before, pending.steps, following or (None, None)
         for step in reversed(steps):
             names = step.needs(None if schema is FAILURE else names)
-        first = steps[0] if steps else below
+        narrowed = first = steps[0] if steps else below
         by_parent: tuple[Names, ...] = (names,)
         if isinstance(before, Rows):
             source, ours = before.channel, before.ours
-            df = _for_python(self.whole(before, names), names, first)
+            if steps and schema is not FAILURE:
+                narrowed = replace(steps[0], predicate=wanted_by(steps))
+            df = _for_python(self.whole(before, names), names, narrowed)
         elif steps[0].lookups:
             source, ours = before[0][0].channel, True
             df = self.rows(before[0], names).df
@@ -113,7 +115,8 @@ class Assembly:
         executors.check(df.sparkSession)
         links = tuple(each.link for each in steps)
         reader = _reader_of(pending.type) if first is None else first.link
-        paths = {(id(before), *links[: n + 1]): each.name for n, each in enumerate(links)}
+        sent = narrowed and narrowed.predicate
+        paths = {(id(before), sent, *links[: n + 1]): each.name for n, each in enumerate(links)}
         paths[id(before), names, first and first.predicate] = source
         counted = frozenset(paths[each] for each in paths.keys() & self._counted)
         self._counted.update(paths)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import pyarrow as pa
@@ -149,6 +149,17 @@ class Step:
             return every
         wanted = self.reads | {*below} if self.passes_on else self.reads
         return tuple(name for name in every if name in wanted) or every[:1]
+
+
+def wanted_by(steps: Sequence[Step]) -> Predicate:
+    """Return the rows that matter to a chain of steps: conditions pass those that are pure."""
+    step, *below = steps
+    envelope = step.link.envelope
+    copied = envelope.findings and envelope.findings.copied
+    if not (copied and below) or envelope.on_error == "stop" or below[0].link.envelope.tables:
+        return step.predicate
+    wanted = copied.precondition(wanted_by(below), step.input.schema, step.output.schema)
+    return step.predicate & wanted
 
 
 def check_order(name: str, division: Division) -> None:
