@@ -48,6 +48,7 @@ from activebroker.node.stage.states import StageState
 from activebroker.node.state_readers import StateReaders
 from activebroker.node.status.counters import counters
 from activebroker.node.status.totals import totals
+from activebroker.node.status.traffic import TrafficMeter
 from activebroker.pickling.imports import missing_modules
 from activebroker.protocol.ended_streams import ForgetOutput
 from activebroker.protocol.gaps import GapFound, GapRecord
@@ -96,9 +97,9 @@ from activebroker.protocol.orders import (
     SwitchOrder,
     Undeploy,
 )
+from activebroker.protocol.placement import ReportTraffic
 from activebroker.protocol.pools import Launch
 from activebroker.protocol.roles import (
-    LogRole,
     silence_of,
 )
 from activebroker.protocol.sources import ReportConnector, SourceOrder
@@ -149,6 +150,7 @@ class Orders:
         self._lookups = LogLookups(plane)
         self._states = StateReaders(plane)
         self._keys = KeyGrants(plane)
+        self._meter = TrafficMeter(plane)
         self.deploying: dict[int, Done] = {}
         self._unconnected: dict[int, None] = {}  # stages that wait for `StartStage`
         self._changing: dict[int, Done] = {}
@@ -198,8 +200,8 @@ class Orders:
         A new log is refused. An existing log counts as deployed, and opens later.
         """
         stage = self._plane.stages.get(id)
-        if stage is not None and stage.log is not None and isinstance(stage.spec.role, LogRole):
-            self._loaded(id, silence_of(stage.spec.role.log.path) if stage.log.is_new else None)
+        if stage is not None and stage.log is not None:
+            self._loaded(id, silence_of(stage.log.path) if stage.log.is_new else None)
 
     def driver_answered(self, answer: Answer) -> None:
         """Handle the result of the driver's work for a stage, which may have been removed
@@ -371,6 +373,10 @@ class Orders:
                 if (clock := self._context.wall_clock) is not None:
                     found = replace(found, clock=clock())
                 return replace(found, connectors=dict(self.connectors.activities))
+            case ReportTraffic():
+                return self._meter.report(
+                    order, self._stages.cpu_seconds + self._context.cpu_seconds
+                )
             case ReportTotals(filters):
                 own = totals(self._plane, self._outlets, filters)
                 return replace(own, connectors=dict(self.connectors.activities))
@@ -395,8 +401,8 @@ class Orders:
             return
         self.deploying[spec.id] = done
         self._context.effects.append(LoadStage(spec))
-        if isinstance(spec.role, LogRole) and spec.role.log.in_store:
-            patience = STORE_OPEN_TIMEOUT if spec.role.is_new else SLOW_STORE
+        if stage.log is not None and spec.role.in_store:
+            patience = STORE_OPEN_TIMEOUT if stage.log.is_new else SLOW_STORE
             self._context.effects.append(SetTimer(("opening", spec.id), patience))
         if unconnected:
             self._unconnected[spec.id] = None

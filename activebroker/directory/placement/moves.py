@@ -57,7 +57,7 @@ from activebroker.directory.topology.parts import (
 )
 from activebroker.directory.topology.pools import pool_with
 from activebroker.directory.topology.recovery_records import NoCheckpoint, Refusals
-from activebroker.directory.topology.roles import Log, Partitioned, Sink
+from activebroker.directory.topology.roles import Log, Partitioned, Sink, is_store_log
 from activebroker.directory.topology.spools import (
     HAS_SMALL_DEVICES,
     has_small_devices,
@@ -76,6 +76,8 @@ from derivation.story import held_up_by
 
 NOT_COPIED = "its state was not copied ahead in time; try again, or with a longer timeout"
 FOLLOWS = "It follows its parent, which is moving."
+# The causes of failed moves that may not recur.
+PASSING = Cause.PROCESS_LOST, Cause.NO_SUPPLIER, Cause.TIMEOUT, Cause.NO_ANSWER, Cause.UNDER_WAY
 
 
 class MoveCoordinator:
@@ -181,7 +183,7 @@ class MoveCoordinator:
         if body.others:
             has = f"Channel {channel.name!r} has no key groups"
             check(has, Feature.RESCALE, Feature.TOO_FEW_KEY_GROUPS, channel=channel.name)
-        if isinstance(channel, Log) and channel.spec.in_store:
+        if is_store_log(channel):
             yield from self._move_log(channel, broker_named(self._members, body.to))
             return
         if (

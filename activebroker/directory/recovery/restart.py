@@ -49,7 +49,7 @@ from activebroker.directory.topology.parts import (
 )
 from activebroker.directory.topology.pools import pool_with
 from activebroker.directory.topology.recovery_records import Places, Refusals
-from activebroker.directory.topology.roles import Log, Partitioned
+from activebroker.directory.topology.roles import Log, Partitioned, is_store_log
 from activebroker.directory.topology.stage_specs import stage_spec, with_holders
 from activebroker.directory.wiring.wiring import Wiring, whole_checkpoint
 from activebroker.pickling.imports import has_imports
@@ -90,10 +90,8 @@ class Restart:
                 return "" if self._feeds(made) else "its supplier is gone"
             case Derived() if made.stopped or made.closed:
                 return "it has been stopped"
-            case Derived() if not made.recovers:
-                return "it has been lost with its supplier"
             case Derived():
-                return "" if made.has_recovery_point else "there is no checkpoint of it"
+                return made.failover.why_no_restart()
 
     def candidates(
         self,
@@ -251,7 +249,7 @@ class Restart:
         """Update the topology and its records for a filter that has restarted at `node`."""
         channel.left.clear()
         channel.placement.returning, channel.recovery.fence.lost = False, ()
-        if isinstance(channel, Log) and channel.spec.in_store:
+        if is_store_log(channel):
             channel.home = node
             self._graph.relocate(channel, node)
         elif not channel.beside and not channel.pinned:

@@ -29,12 +29,13 @@ from activebroker.directory.topology.dead_letter_ledger import TALLY
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.parts import SUPPLIER
 from activebroker.directory.topology.pools import pool_with
-from activebroker.directory.topology.roles import Partitioned, Sink
+from activebroker.directory.topology.roles import Sink
 from activebroker.directory.topology.spools import holders
 from activebroker.directory.topology.tree_shapes import Branch
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.members import ADMIN, REVOKED, ROLES, Invited
 from activebroker.protocol.orders import ReportNode
+from activebroker.protocol.placement import UNMEASURED, StepPlace
 from activebroker.protocol.requests import ListChannels
 from activebroker.protocol.specs import REGISTRAR, UNPLACED, ChannelInfo, Member
 from activebroker.protocol.status import (
@@ -62,7 +63,11 @@ STOPPED = {  # by whether the filter keeps its place
 
 
 def channel_rows(
-    context: DirectoryContext, caller: str, waits: Mapping[str, str], keys: Mapping[str, str]
+    context: DirectoryContext,
+    caller: str,
+    waits: Mapping[str, str],
+    keys: Mapping[str, str],
+    places: Mapping[str, StepPlace],
 ) -> Change[list[ChannelStatus]]:
     """Return the status of all channels.
 
@@ -86,6 +91,9 @@ def channel_rows(
                 row = structs.replace(row, pipeline=pipelines[name], serial=serial.get(name, ""))
                 if isinstance(channel, Derived):
                     row = structs.replace(row, instead=loans.explained(channel, is_step=True))
+            if isinstance(channel, Derived) and channel.placement.is_automatic:
+                own = places.get(name) or StepPlace(name, channel.at, UNMEASURED)
+                row = structs.replace(row, placed=own.why, saves=own.saves)
             if isinstance(channel, Derived) and channel.shard is not None:
                 row = structs.replace(row, shard_of=channel.shard.whole)
             rows.append(row)
@@ -258,7 +266,7 @@ def _channel(context: DirectoryContext, channel: Channel) -> ChannelStatus:
         parent=next((each.name for each in channel.sources), None),
         branches=[each.name for each in channel.branches],
         description=(channel.envelope.source or "") if channel.own_stream else "",
-        role=channel.part.role if isinstance(channel, Partitioned) else "",
+        role="" if (part := channel.settings.part) is None else part.role,
         at=channel.at,
         asked=channel.placement.asked,
         instead=loans.explained(channel),

@@ -38,8 +38,7 @@ def upstream(channel: Channel) -> list[Root]:
 
 def retaining_path(channel: Channel) -> list[Channel]:
     """The channels above a filter whose outlets wait for its acknowledgements."""
-    sources = channel.sources if isinstance(channel, Derived) else ()
-    waiting = (each for each in sources if not each.keeps_history)
+    waiting = (each for each in channel.inputs if not each.keeps_history)
     return list(dict.fromkeys(above for e in waiting for above in (e, *retaining_path(e))))
 
 
@@ -58,9 +57,7 @@ def is_promised(context: DirectoryContext, channel: Derived) -> bool:
 
 def trouble_of(channel: Derived) -> str:
     """Why a filter does not keep the effect of events; empty if it does."""
-    if channel.recovers and (
-        channel.stopped or any(each.is_stopping for each in channel.stages.values())
-    ):
+    if channel.failover.loses_input:
         return STOPPED
     return UNSAVED if channel.recovery.trouble == UNSAVED else ""
 
