@@ -245,8 +245,8 @@ def python_events(fabric: ab.Fabric, channel: str) -> int:
     """How many events the code of a channel's filter has seen, once it has seen any."""
 
     def count() -> int:
-        stages = fabric.status()["derivations"]
-        return sum(each["python_events"] for each in stages if each["channel"] == channel)
+        stages = [each for node in fabric.status()["nodes"].values() for each in node["stages"]]
+        return sum(each.get("python_events", 0) for each in stages if each["channel"] == channel)
 
     seen: int = until(count, f"the code of {channel} has seen events")
     return seen
