@@ -8,6 +8,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from http_for_tests import client, embedded, events_of, stream
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
@@ -166,6 +167,19 @@ def test_they_pass_files(fabric, tmp_path, format):
     again.add_source(str(path)).wait()
     again.close()
     assert comparable(event.content for event in events) == comparable(SCANS)
+
+
+@pytest.mark.slow(ci=True)
+def test_they_pass_http():
+    row = {"number": 0, "points": [[1.0, 2.0, 0.5]], "waves": [[{"real": 0.5, "imag": -1.0}]]}
+    with embedded() as fabric, client(fabric.url) as http:
+        events = iter(fabric.channel("scans", Scan).subscribe())
+        with stream(http, "scans") as received:
+            assert http.post(events_of("scans"), json=row).is_success
+            assert received.contents(1) == [row]
+        assert next(events).content.waves.tolist() == [[0.5 - 1j]]
+        refused = http.post(events_of("scans"), json=row | {"waves": [[0.5]]})
+        assert refused.is_client_error and "imag" in refused.text
 
 
 @pytest.mark.parametrize("format", ["numpy", "arrow"])
