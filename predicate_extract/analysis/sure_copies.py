@@ -48,7 +48,7 @@ class Record(NamedTuple):
 def copied_by_function(function: object, content: Content, many: bool) -> Record | None:
     """Return what all results of a `Mapper`'s function have in common; None if that is unknown."""
     position = 0
-    if type(function) is partial:
+    if isinstance(function, partial) and type(function) is partial:
         function, position = function.func, len(function.args)
     if isinstance(function, MethodType):
         function, position = function.__func__, position + 1
