@@ -5,6 +5,8 @@ import pytest
 from brokers_for_tests import python_events
 from test_examples import load
 
+import activebroker as ab
+
 
 @pytest.fixture(scope="module")
 def example():
@@ -41,3 +43,8 @@ def test_on_ray(example, ray_fabric):
 @pytest.mark.filterwarnings("ignore:PySpark does not yet fully support pandas:FutureWarning")
 def test_on_spark(example):
     check(example, example.main("spark", 1), 1)
+
+
+@pytest.mark.slow(ci=True)
+def test_placed_automatically(example, fabric):
+    check(example, example.run(fabric, 2, at=ab.Auto()), 2)

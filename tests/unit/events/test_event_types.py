@@ -279,7 +279,7 @@ def test_a_subtype_may_not_have_a_field_of_another_class_in_the_same_column(inhe
         lambda: Precision(3, 4),
         lambda: Shape(),
         lambda: Shape(0),
-        lambda: Shape(2, dtype="complex64"),
+        lambda: Shape(2, dtype="clongdouble"),
         lambda: Shape(2, dtype="object"),
         lambda: Shape(2, dtype="nonsense"),
     ],
