@@ -11,9 +11,8 @@ from functools import cache
 from itertools import islice
 from typing import Any
 
-from examples.atmosphere import atmosphere as example
-
 from benchmarks.placement.trial import AUTO, Scene, main
+from examples.atmosphere import atmosphere as example
 
 AT_HUB, GRIDS, AT_MODEL = "all steps at the hub", "the grids at the model", "all steps at the model"
 

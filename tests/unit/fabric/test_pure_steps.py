@@ -169,6 +169,23 @@ def test_no_condition_passes_without_the_promise_and_the_copy(step):
     assert str(pushed(packed(step, Spectrum), "level = 3")) == "TRUE"
 
 
+@pytest.mark.parametrize(
+    ("function", "input", "content", "wanted"),
+    [
+        (lambda r: r | {"n": r["a"].append(2)}, ab.Json, {"a": [1]}, "len(content['a']) = 2"),
+        (lambda r: {"a": r.get("a", 2), "n": heavy(1)}, ab.Json, {}, "content['a'] = 2"),
+        (lambda s: {"a": s.power, "n": heavy(1)}, Open, Open(1, math.nan), "content['a'] IS NULL"),
+        (lambda r: Grid(int(heavy(1)), r["a"]), ab.Json, {"a": 1}, "str(value) = '1.0'"),
+    ],
+    ids=["changed list", "absent key", "NaN", "int for a float"],
+)
+def test_an_event_whose_copy_may_differ_is_sent(function, input, content, wanted):
+    (result,) = run_filter(pure(function), [content], input).contents
+    assert Predicate.parse(wanted).evaluate(result)
+    needed = pushed(packed(pure(function), input), wanted)
+    assert str(needed) != "TRUE" and needed.evaluate(content) is not False
+
+
 def test_pure_is_true_or_false():
     with pytest.raises(InvalidFilter, match="True or False"):
         ab.Map(to_grid, pure="yes")
