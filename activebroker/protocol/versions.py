@@ -133,6 +133,10 @@ ADDITIONS: dict[str, Added] = {
     # Each zone
     "Shard.zones": Added(PLACEMENT),
     "PipelineInfo.zones": Added(PLACEMENT, ignorable=True),
+    #
+    # Pure filters
+    "Findings.copied": Added(PLACEMENT, ignorable=True),
+    "CopiedFields": Added(PLACEMENT, ignorable=True),
 }
 
 
