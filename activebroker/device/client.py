@@ -394,7 +394,7 @@ class DeviceSupplier:
     @property
     def filters(self) -> list[str]:
         """The derived channels whose filters run at the device now."""
-        return sorted(each.channel for each in list(self._uplink.loans.held.values()))
+        return sorted(self._uplink.loans.channels)
 
     def publish(self, content: Any, timeout: float = 60.0) -> None:
         """Put a dict or a dataclass into the spool. From then on it survives a kill.

@@ -6,6 +6,7 @@ after an upgrade meets the old code. Committed results are final, and are sent u
 
 A filter is borrowed when all sent events are acknowledged, so that the broker's state is complete.
 It is handed back at the end of a stream, which the device cuts short at its position for that.
+A chain of steps is held as one filter.
 """
 
 from __future__ import annotations
@@ -19,13 +20,16 @@ from activebroker.core.errors import error_line, shortened
 from activebroker.device.filter_store import FilterStore, Held
 from activebroker.device.selection import Row, as_json
 from activebroker.device.spool import DiskFull, Lane
+from activebroker.filters.source.programs import steps_in
 
 if TYPE_CHECKING:
-    from activebroker.filters.source.runner import SourceRunner
+    from activebroker.filters.source.chain import ChainRunner
 
 FIRST_PAUSE, LAST_PAUSE = 30.0, 3600.0  # seconds before a filter that has failed is asked for again
 BUSY_PAUSE = 2.0  # the same for one that was moving
 MOST_AHEAD = 256 << 10  # bytes of events and results that are not committed
+# Results are lastingly larger than their events after so many more bytes, over so many events.
+MOST_EXCESS, LEAST_EVENTS = 16 << 10, 100
 # Begins the first result or state of a stream, by which the broker finds a restored image out. It
 # is doubled at a loan's first event, whose number the state of the loan before may have had.
 RESUMES = "^"
@@ -39,6 +43,8 @@ class Loans:
         self.wanted = may_run  # False while the filters are offloaded
         self.offered: dict[str, str] | None = None  # versions by id, as of the last receipt
         self.declined: dict[str, str] = {}  # reasons by id, until the port has them
+        self.automatic: list[str] = []  # those to hand back if they do not pay
+        self._excess = self._weighed = 0  # bytes and events since results were last the smaller
         self.busy: set[str] = set()  # those that were moving when they were asked for
         self.left_out: set[tuple[int, str]] = set()  # results that are too large: event and filter
         self.ahead = lane.state.position  # the filters have had the events before it
@@ -46,7 +52,7 @@ class Loans:
         self._lane, self._may_run, self._store = lane, may_run, FilterStore(lane)
         self.held = self._store.held()
         self.resumes = set(self.held)  # those that were borrowed before this stream or run
-        self._runners: dict[str, SourceRunner] = {}
+        self._runners: dict[str, ChainRunner] = {}
         self._results: list[tuple[int, str, str]] = []  # that are not committed
         self._trouble: tuple[int, str, str] | None = None  # the event, the filter and the reason
         self._is_spoilt = False  # the runners have had a part of an event
@@ -59,6 +65,12 @@ class Loans:
     @property
     def returning(self) -> list[str]:
         return [id for id, each in self.held.items() if each.is_returning]
+
+    @property
+    def channels(self) -> list[str]:
+        """The channels of all steps that the device holds."""
+        held = list(self.held.values())
+        return [step.channel for each in held for step in steps_in(each.program) or [each]]
 
     @property
     def is_due(self) -> bool:
@@ -106,7 +118,7 @@ class Loans:
                 # Its first result tells the broker to let go.
                 if made or resumes or row.seq == self.held[id].since:
                     marks = self._marks(id, row.seq) if resumes else 0
-                    output = RESUMES * marks + (runner.output(made) if made else "")
+                    output = RESUMES * marks + made
                     self._results.append((row.seq, id, output))
                     self.ahead_bytes += len(output)
             except BaseException as error:  # noqa: BLE001 - the broker reports it
@@ -129,11 +141,11 @@ class Loans:
                 self._decline(self.ahead, id, str(error), now)
                 return
 
-    def _runner(self, program: str, states: Mapping[str, str]) -> SourceRunner:
-        from activebroker.filters.source.runner import SourceRunner  # slow to import
+    def _runner(self, program: str, states: Mapping[str, str]) -> ChainRunner:
+        from activebroker.filters.source.chain import ChainRunner  # slow to import
 
         try:
-            return SourceRunner(program, self._lane.name, states)
+            return ChainRunner(program, self._lane.name, states)
         except BaseException as error:
             raise _Unloadable(f"it cannot be loaded there: {_reason(error)}") from error
 
@@ -165,6 +177,8 @@ class Loans:
         found, room = [], MOST_AHEAD
         for id, held in self.held.items():
             found.append(own := dict[str, Any](id=id, version=held.version))
+            if steps := steps_in(held.program):
+                own["steps"] = [(step.id, step.version) for step in steps]
             if results := self._store.results(id, first, end):
                 own["results"] = [(seq, self._sendable(seq, id, text)) for seq, text in results]
             if held.is_returning and is_last and room > 0:
@@ -227,6 +241,7 @@ class Loans:
         self.declined = {id: why for id, why in self.declined.items() if told.get(id) != why}
         if gone := [id for id in receipt.get("gone", ()) if id in self.held]:
             self.drop(gone)
+        self.automatic = [id for id in receipt.get("automatic", ()) if id in self.held]
         outdated = [id for id, each in self.held.items() if offered.get(id) != each.version]
         if self.returning:
             return
@@ -266,6 +281,21 @@ class Loans:
         self.held = {id: each for id, each in self.held.items() if id not in ids}
         self._trouble = None
         self._roll_back()
+
+    def weigh(self, excess: int, events: int, now: float) -> None:
+        """Note by how many bytes the results of the `automatic` filters were larger than the events
+        that they have replaced, and hand those filters back if that lasts."""
+        self._excess = max(0, self._excess + excess)
+        self._weighed = self._weighed + events if self._excess else 0
+        if self._excess > MOST_EXCESS and self._weighed >= LEAST_EVENTS:
+            self.give_up("its results are larger than its events", now)
+
+    def give_up(self, reason: str, now: float) -> None:
+        """Hand the `automatic` filters back, and ask for them again after a growing pause."""
+        for id in self.automatic:
+            if id in self.held and not self.held[id].is_returning:
+                self._decline(-1, id, reason, now)
+        self.automatic, self._excess, self._weighed = [], 0, 0
 
     def _decline(self, seq: int, id: str, reason: str, now: float) -> None:
         self._hand_back([id])

@@ -33,6 +33,7 @@ class Sender:
         self._thread = Thread(target=self._run, name="activebroker device", daemon=True)
         self._waiters, self._said = 0, ""
         self.gauge: Gauge | None = None  # with `offload="auto"`
+        self._own_gauge: Gauge | None = None  # while the device holds automatic filters
         self.on_change: Callable[[], None] = lambda: None  # of what holds the events up
         self.wake: Callable[[], None] = self._awake.set
 
@@ -118,8 +119,8 @@ class Sender:
             count += 1
             if not uplink.loans.run(row) or time.monotonic() - began > SLICE:
                 break
-        if self.gauge is not None:
-            self.gauge.ran(count, time.monotonic() - began if count else 0.0)
+        for gauge in filter(None, (self.gauge, self._own_gauge)):
+            gauge.ran(count, time.monotonic() - began if count else 0.0)
         return bool(rows)
 
     def _balance(self, now: float) -> None:
@@ -129,6 +130,16 @@ class Sender:
             if loans.wanted != (wanted := self.gauge.state.relief == "none"):
                 loans.wanted, what = wanted, "takes its filters back" if wanted else "offloads"
                 log.info("Supplier %r %s: %s.", lane.name, what, self.gauge.state.reason)
+        if not loans.automatic:
+            self._own_gauge = None
+        elif (gauge := self._own_gauge) is None:
+            from activebroker.device.gauge import Gauge  # slow to import
+
+            self._own_gauge = Gauge(lane.published, now)
+        else:
+            gauge.look(lane.published, lane.published - loans.ahead, now)
+            if gauge.state.relief != "none":
+                loans.give_up(gauge.state.reason, now)
 
     def _answered(self, upload: Upload, receipt: Mapping[str, Any], now: float) -> None:
         lane, before = self.uplink.lane, self.uplink.lane.state.refused

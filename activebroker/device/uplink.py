@@ -20,6 +20,7 @@ from activebroker.device.loans import Loans
 from activebroker.device.ports import Retries, TimedOut
 from activebroker.device.selection import Row, Selection, as_json
 from activebroker.device.spool import Lane, State, size_of
+from activebroker.filters.source.programs import FORMAT
 
 PROTOCOL = 1
 BATCH_BYTES = 256 << 10  # of spooled events that one upload covers
@@ -46,10 +47,11 @@ class Upload(NamedTuple):
     began: float
     nbytes: int  # of the events and results that it covers
     is_full: bool  # its size has left some for the next
+    excess: int = 0  # see `Loans.weigh`
 
     @property
     def body(self) -> bytes:
-        events = ",".join(f"[{row.seq},{row.time},{row.text}]" for row in self.rows)
+        events = _listed(self.rows)
         head = as_json(self.head)
         return (f'{head[:-1]},"events":[{events}]}}' if events else head).encode()
 
@@ -79,6 +81,7 @@ class Uplink:
         self.error: ActiveBrokerError | None = None  # of the last upload
         self.waits_for = ""  # what holds the events up at the port
         self.selection = EVERYTHING
+        self._unlent = EVERYTHING  # the selection if the automatic filters were at the broker
         self._heartbeat, self._interval = heartbeat, interval
         self._next: int | None = None  # the event that the port expects; None: ask it
         self._sent = lane.published  # this run, or an earlier one, may have sent those before it
@@ -183,6 +186,7 @@ class Uplink:
         optional = {
             "kept": kept > state.acknowledged and kept,
             "selection": selection.version,
+            "unlent": loans.held and self._unlent.version,
             "wait": SHORT_WAIT if now < self._wary_until else WAIT,
             "heartbeat": self._heartbeat,
             "flush": is_last and (self._hurries or not rows),
@@ -198,14 +202,19 @@ class Uplink:
         }
         head |= {name: value for name, value in optional.items() if value}
         if loans.is_in_use:
-            head["filters"] = filters
+            head |= {"filters": filters, "format": FORMAT}
         if self._sent < limit:
             head["sent"] = self._sent
         if not self.is_present and self._acknowledged_at is not None:
             head["idle"] = round(now - self._acknowledged_at, 3)
         nbytes = sum(size_of(row.text) for row in rows)
         nbytes += sum(len(text) for each in filters for _, text in each.get("results", ()))
-        return Upload(head, sent, saved, now, nbytes, first < end < ready)
+        excess = 0
+        if rows and loans.automatic:
+            own = [each.get("results", []) for each in filters if each["id"] in loans.automatic]
+            instead = _listed(self._unlent.apply(rows).rows)
+            excess = sum(len(as_json(e)) for e in own if e) + len(_listed(sent)) - len(instead)
+        return Upload(head, sent, saved, now, nbytes, first < end < ready, excess)
 
     def answered(self, upload: Upload, receipt: Mapping[str, Any], now: float) -> None:
         """Take the port's answer. Raises as the spool does, and then has not taken it."""
@@ -236,6 +245,10 @@ class Uplink:
         if state != old:
             lane.store(state, refused, durable=state.stream != old.stream)
         self._take_filters(upload, receipt, now)
+        if "unlent" in receipt:  # the upload was weighed against another one
+            self._unlent = Selection(receipt["unlent"])
+        elif is_taken:
+            self.loans.weigh(upload.excess, upload.head["end"] - upload.head["first"], now)
         if state.stream != old.stream:
             self.loans.resume()
         if acknowledged > old.acknowledged:
@@ -374,6 +387,10 @@ class Uplink:
     def _select_by(self, selection: Selection) -> None:
         if selection.version != self.selection.version:
             self.selection, self._unwanted = selection, 0
+
+
+def _listed(rows: list[Row]) -> str:
+    return ",".join(f"[{row.seq},{row.time},{row.text}]" for row in rows)
 
 
 def _passed(state: State, has_ended: bool = False) -> State:

@@ -658,6 +658,8 @@ class Directory:
         return partial(self._obstacle_of, body)
 
     def _obstacle_of(self, body: ChangeRequest) -> str | None:
+        if isinstance(body, SwitchChannel) and (held := loans.recall_above(self.context, body.to)):
+            return held
         changed = [body.channel] if isinstance(body, Reconfigure) else []
         return self._obstacles.of(body) or self._at_readers.obstacle(changed)
 

@@ -9,15 +9,20 @@ import msgspec
 from activebroker.protocol.specs import Request
 
 MOST_LOANS = 16  # filters at one supplier of a device
+MOST_STEPS = 16  # of one chain
 Id = Annotated[str, msgspec.Meta(max_length=40)]
 Versions = Annotated[dict[Id, Id], msgspec.Meta(max_length=MOST_LOANS)]  # by filter
 Ids = Annotated[tuple[Id, ...], msgspec.Meta(max_length=MOST_LOANS)]
+Steps = Annotated[tuple[tuple[Id, Id], ...], msgspec.Meta(max_length=MOST_STEPS)]  # with versions
 Reason = Annotated[str, msgspec.Meta(max_length=400)]
 
 
 class Review(msgspec.Struct, frozen=True):
     offered: dict[str, str]  # the filters that the device may run, each with its version
     names: dict[str, str]  # the channels of these, and of those that it holds and that still exist
+    # Of the chains that it holds: the channel of each step, empty if it is gone, and the version.
+    routes: dict[str, list[tuple[str, str]]] = {}
+    automatic: tuple[str, ...] = ()  # those that it hands back if they do not pay
 
 
 class ReviewLoans(Request, frozen=True):
@@ -29,6 +34,8 @@ class ReviewLoans(Request, frozen=True):
     held: Versions
     declined: Annotated[dict[Id, Reason], msgspec.Meta(max_length=MOST_LOANS)] = {}
     returned: Ids = ()  # those whose states are acknowledged
+    chains: Annotated[dict[Id, Steps], msgspec.Meta(max_length=MOST_LOANS)] = {}  # of `held`
+    format: int = 1  # the latest of the programs that the device runs
 
     answer = Review
 
@@ -40,6 +47,7 @@ class BorrowFilter(Request, frozen=True):
     channel: str
     supplier: str
     filter: Id
+    format: int = 1  # as in `ReviewLoans`
 
     answer = bytes | None
 

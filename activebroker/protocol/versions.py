@@ -45,6 +45,8 @@ JOURNAL = 31  # from which a data directory appends small writes to a journal
 
 PLACEMENT = 31  # from which a pipeline may place itself, and a step may run in each zone
 
+CHAINS = 31  # from which small devices run maps, windows and chains of steps
+
 
 class Added(NamedTuple):
     version: int
@@ -113,6 +115,13 @@ ADDITIONS: dict[str, Added] = {
     "Status.time": Added(FINDINGS, ignorable=True),
     "Status.refusals": Added(FINDINGS, ignorable=True),
     "Status.tokens": Added(FINDINGS, ignorable=True),
+    #
+    # Chains
+    "ReviewLoans.chains": Added(CHAINS),
+    "ReviewLoans.format": Added(CHAINS, ignorable=True),
+    "BorrowFilter.format": Added(CHAINS, ignorable=True),
+    "Review.routes": Added(CHAINS),
+    "Review.automatic": Added(CHAINS, ignorable=True),
     #
     # Tokens
     "ReplaceToken": Added(TOKENS),

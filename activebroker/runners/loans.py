@@ -2,7 +2,8 @@
 stream, forwards the device's results, and takes the state back.
 
 Results travel to the filter's stage as rows with the sequence numbers of their events. So they are
-retained, sent again and ordered as events are.
+retained, sent again and ordered as events are. The rows of a chain pass the stages of all its steps
+in the same way: each stage takes its own state out of a row, and the last one takes the output.
 """
 
 from __future__ import annotations
@@ -10,16 +11,19 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Any, Protocol
 
 import msgspec
 
 from activebroker.core.decoding import decode
 from activebroker.core.errors import Cause, InvalidFilter, error_line, shortened
-from activebroker.events import Batch, Event, EventType
+from activebroker.events import Batch, Event, EventType, build_batch
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
+from activebroker.filters.source.programs import DEEPER, states_at
 from activebroker.filters.source.runner import MOST_STATE, SETTINGS, state_in
 from activebroker.filters.source.values import NotData, Reader, Writer
+from activebroker.filters.transforms.map import Map
 from activebroker.runners.migration import Migration
 from activebroker.runners.results import RunResult
 from activebroker.runners.watch import WATCH
@@ -34,6 +38,7 @@ class Lending(Protocol):
     """The methods of `FilterRunner` that a loan uses. An unkeyed filter has the key None."""
 
     def instances_of(self, supplier: str) -> Iterable[tuple[Any, FIFOFilter]]: ...
+    def lent_time(self, supplier: str) -> dict[str, str]: ...
     def drop_stream(self, supplier: str) -> None: ...
     def adopt(self, last: Event, keys: Sequence[Any], starts: bool) -> list[FIFOFilter]: ...
     def _append(self, forwarded: list[Event], result: RunResult) -> None: ...
@@ -49,9 +54,10 @@ class DeviceResult:
 
     output: str
     state: str  # a JSON object with the texts of keys and of their attributes
-    version: str  # that has made it
+    version: str  # that has made it; or for a chain, the JSON of the rest of its `Route`
 
 
+Route = Sequence[tuple[str, str]]  # the channel and the version of each step
 RESULTS = EventType.of(DeviceResult)
 RESUMES = "^"  # see `device/loans.py`
 
@@ -70,6 +76,47 @@ class FilterLoan(msgspec.Struct, frozen=True):
 
 def is_results(batch: Batch) -> bool:
     return batch.type.fingerprint == RESULTS.fingerprint
+
+
+def next_step(batch: Batch) -> str:
+    """Return the channel whose stage gets a batch of a chain's results."""
+    return _route(batch.slice(0, 1).contents()[0])[0][0]
+
+
+def is_of_chain(batch: Batch) -> bool:
+    return is_results(batch) and len(_route(batch.slice(0, 1).contents()[0])) > 1
+
+
+def _route(row: DeviceResult) -> Route:
+    return json.loads(row.version) if row.version.startswith("[") else [("", row.version)]
+
+
+def own_rows(batch: Batch, result: RunResult) -> list[Event]:
+    """Forward what a batch of results has for later steps, and return the rows of this step."""
+    own, onward = [], []
+    for event in batch.events():
+        row: DeviceResult = event.content
+        (_, version), *rest = _route(row)
+        output, state, later = row.output, row.state, ""
+        if rest and state:
+            states = json.loads(state)
+            later = json.dumps({key[1:]: e for key, e in states.items() if key.startswith(DEEPER)})
+            state = json.dumps(states_at(states, 0))
+        if rest:
+            passed = DeviceResult(output.lstrip(RESUMES), later, json.dumps(rest))
+            onward.append(event.replace(passed))
+        own.append(event.replace(DeviceResult("" if rest else output, state, version)))
+    for _, rows in groupby(onward, key=lambda event: event.content.version):
+        result.forward(build_batch(RESULTS, list(rows)))
+    return own
+
+
+def lose_row(runner: Lending, event: Event, error: BaseException, result: RunResult) -> None:
+    """Report a device's row that cannot be taken, with a gap."""
+    what, supplier = "state" if event.content.state else "results", event.supplier
+    lost = InvalidFilter(f"The {what} of device {supplier!r} cannot be taken: {error!r}")
+    runner._fail(result, lost, supplier, -1)
+    result.note_gap(Cause.STATE_LOST, supplier, [event.seq])
 
 
 def resumes_at(batch: Batch) -> int | None:
@@ -93,12 +140,16 @@ def lend(runner: Lending, payload: Payload, envelope: Envelope, supplier: str) -
     """Return the loan for a device. The runner does not change."""
     if payload.spec is None or not payload.spec.program:
         return FilterLoan(refusal="Its broker cannot load its code.")
+    if payload.spec.operator is not None:
+        return FilterLoan(version_of(envelope), payload.spec.program, runner.lent_time(supplier))
     classes, fresh = _classes(payload), vars(payload.make())
     states, nbytes = dict[str, str](), 0
     try:
         states[SETTINGS] = Writer(classes).text(_settings(payload, envelope, fresh))
         with payload.namespace.in_use():
-            if payload.cls is FunctionFilter and _has_changed(fresh["function"]):
+            own = [fresh, *(vars(each) for _, each in runner.instances_of(supplier))]
+            has_function = issubclass(payload.cls, FunctionFilter | Map)
+            if has_function and any(_has_changed(each["function"]) for each in own):
                 raise NotData("state outside its instance")
         for key, instance in runner.instances_of(supplier):
             name = Writer({}).text(key)
@@ -128,7 +179,7 @@ def take_results(
     header = payload.input.name, supplier
     runner.drop_stream(supplier)
     forwarded: list[Event] = []
-    for event in batch.events():
+    for event in own_rows(batch, result):
         row: DeviceResult = event.content
         try:
             if output := row.output.lstrip(RESUMES):
@@ -143,10 +194,7 @@ def take_results(
                 WATCH.get().hook("on_start", _take_back, runner, payload, envelope, row, last)
         except BaseException as error:  # noqa: BLE001 - a migration is user code
             runner.drop_stream(supplier)
-            what = "state" if row.state else "results"
-            lost = InvalidFilter(f"The {what} of device {supplier!r} cannot be taken: {error!r}")
-            runner._fail(result, lost, supplier, -1)
-            result.note_gap(Cause.STATE_LOST, supplier, [event.seq])
+            lose_row(runner, event, error, result)
     before = len(result.failures)
     runner._append(forwarded, result)
     for index in range(before, len(result.failures)):  # no event is at hand for a replay
@@ -159,7 +207,7 @@ def try_state(payload: Payload, envelope: Envelope, supplier: str, returned: byt
     The returned loan is empty, or has the error as its `refusal`.
     """
     try:
-        if not payload.stateless:
+        if not (payload.stateless or envelope.alignment):  # panes fit every version
             version, state = decode(returned, type=tuple[str, str])
             _read(payload, envelope, supplier, DeviceResult("", state, version))
     except BaseException as error:  # noqa: BLE001 - a migration is user code

@@ -485,6 +485,10 @@ class FilterRunner:
         """The instances of a supplier's stream, each with its key."""
         return [(None, self._instances[supplier])] if supplier in self._instances else []
 
+    def lent_time(self, supplier: str) -> dict[str, str]:
+        """Return the state with which a small device continues a window's stream."""
+        return {}
+
     def drop_stream(self, supplier: str) -> None:
         """Drop a supplier's instances, without their hooks."""
         self._instances.pop(supplier, None)

@@ -31,11 +31,14 @@ from activebroker.events.columns.records import Record
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
 from activebroker.filters.attributes import state_of
 from activebroker.filters.declarations import codes, parameters
+from activebroker.filters.event_time.operator import Operator
 from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.key_selector import key_fields
 from activebroker.filters.keyed import KeyedFilter
-from activebroker.filters.source.runner import FORMAT
-from activebroker.filters.source.values import NotData, Writer
+from activebroker.filters.source.programs import FIRST_FORMAT, FORMAT, format_of
+from activebroker.filters.source.runner import SourceMap
+from activebroker.filters.source.values import SCALARS, NotData, Writer
+from activebroker.filters.transforms.map import Map
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.filter_spec import FilterSpec
 from predicate_extract.algebra.functions import MATCHING
@@ -46,7 +49,7 @@ if TYPE_CHECKING:
 
 MOST_BYTES = 64 << 10
 BY_PREDICATE = "Its predicate and its fields are all that a device needs of it."
-_OURS = FIFOFilter, FunctionFilter, KeyedFilter, Event
+_OURS = FIFOFilter, FunctionFilter, KeyedFilter, SourceMap, Event
 _KINDS = {Int: pa.int64(), Float: pa.float64(), Str: None, Bool: None}
 _NAMES = {Int: "int", Float: "float", Str: "str", Bool: "bool"}
 _sources: WeakKeyDictionary[CodeType, str] = WeakKeyDictionary()
@@ -64,6 +67,8 @@ def program_of(
     if reason := _obstacle(spec, envelope):
         return "", reason
     try:
+        if spec.operator is not None:
+            return _window_program(spec.operator, input), ""
         return write_program(spec, input, output), ""
     except NotData as error:
         return "", f"It uses {error}, which a device does not get."
@@ -71,16 +76,42 @@ def program_of(
 
 def _obstacle(spec: FilterSpec, envelope: Envelope) -> str:
     cls = spec.cls
-    has_pattern = any(f'"{each}"' in envelope.predicate for each in MATCHING)  # it needs RE2
-    if (envelope.exact or envelope.decided) and not has_pattern:
-        return BY_PREDICATE
     if why := unfit(envelope):
         return why
-    if spec.transform is not None:
-        return "It is a map. A filter class with `forward` could run at a device."
+    if spec.transform is not None and not (_is_map(spec) and type(spec.written) is FunctionType):
+        return "Its function is no plain `def` or `lambda`."
     if cls.effects == "ignore":
         return "Its effects depend on its predicate."
     return "It uses event time." if is_timed(cls) else ""
+
+
+def _is_map(spec: FilterSpec) -> bool:
+    return isinstance(spec.instance, Map) and spec.cls.enqueue is Map.enqueue
+
+
+def is_predicate(envelope: Envelope) -> bool:
+    """Whether a filter's predicate and fields are all that a device needs of it."""
+    has_pattern = any(f'"{each}"' in envelope.predicate for each in MATCHING)  # it needs RE2
+    program = envelope.findings and envelope.findings.program
+    is_filter = not program or format_of(program) == FIRST_FORMAT
+    return (envelope.exact or envelope.decided) and is_filter and not has_pattern
+
+
+def timing_in(envelope: Envelope) -> object:
+    """Return the settings by which a device closes a window's panes; None for other steps."""
+    program = envelope.alignment and envelope.findings and envelope.findings.program
+    return json.loads(program)["panes"] if program else None
+
+
+def _window_program(operator: Operator, input: EventType) -> str:
+    """Return the program of a window as JSON. Raises NotData."""
+    if (found := operator.__device_program__({"": input})) is None:
+        raise NotData("the events of all suppliers")
+    fields = _fields(input)
+    declared = () if fields is None else dataclasses.fields(input.cls)
+    defaults = {each.name: each.default for each in declared if type(each.default) in SCALARS}
+    program = {"format": FORMAT, "fields": fields, "defaults": defaults, **found}
+    return json.dumps(program, separators=(",", ":"))
 
 
 def is_timed(cls: type[FIFOFilter]) -> bool:
@@ -92,7 +123,7 @@ def unfit(envelope: Envelope) -> str:
     empty if it can."""
     reasons = {
         "It is an invited member's code.": envelope.author,
-        "It sees the events of all suppliers.": envelope.shared or envelope.alignment,
+        "It sees the events of all suppliers.": envelope.shared,
         "It runs on several brokers.": envelope.lineage.partitioned,
         "It is a set of rules.": envelope.several,
         "It is async, or takes batches.": envelope.calls or envelope.batches,
@@ -111,7 +142,8 @@ def write_program(spec: FilterSpec, input: EventType, output: EventType) -> str:
     writer = _Code(json.loads(spec.program)["sources"] if spec.program else {})
     try:
         tree, scopes = writer.trees(spec, input, output)
-        program = {"format": FORMAT, "type": input.name, "fields": fields, "scopes": scopes}
+        format = FORMAT if _is_map(spec) else FIRST_FORMAT
+        program = {"format": format, "type": input.name, "fields": fields, "scopes": scopes}
         program |= {"sources": writer.sources, "values": tree}
         text = json.dumps(program, separators=(",", ":"))
     except (RecursionError, ValueError):
@@ -165,7 +197,10 @@ class _Code(Writer):
         types = [None if each.untyped else each.cls for each in (input, output)]
         state = None if spec.instance is None else state_of(spec.instance)
         given = {name: spec.values[name] for name in parameters(spec.cls) if name in spec.values}
-        tree = self.tree((spec.cls, *types, spec.args, state, given))
+        made = (spec.cls, *types, spec.args, state, given)
+        if isinstance(spec.instance, Map):
+            made = (SourceMap, *types, (spec.written, spec.instance._many), None, {})
+        tree = self.tree(made)
         return tree, [self.tree(_scope(each)) for each in self.functions]  # the list grows
 
     def _other(self, value: Any) -> Any:

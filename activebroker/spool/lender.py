@@ -6,6 +6,7 @@ Each upload is reviewed after it has arrived, so its receipt shows every upgrade
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -15,6 +16,7 @@ from activebroker.core.decoding import decode
 from activebroker.core.errors import ActiveBrokerError, flatten
 from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.events import Batch, Event, EventType, build_batch
+from activebroker.filters.source.programs import states_at
 from activebroker.io.driver.host import Steps
 from activebroker.protocol.loans import BorrowFilter, OffloadFilters, Review, ReviewLoans, TryState
 from activebroker.protocol.messages import CallBody
@@ -33,6 +35,7 @@ class Lender:
         self.answers: dict[str, Any] = {}
         self.hindrance = ""
         self.running: set[str] = set()  # the channels of the filters that the device holds
+        self.automatic: set[str] = set()  # those of them that it judges for itself
         self.returned: set[str] = set()  # those whose states the node has taken, by id
         self._names, self._type, self._ask = (channel, name), type, ask
         self._review = Review({}, {})
@@ -46,22 +49,30 @@ class Lender:
         self.answers, self.hindrance = {}, ""
 
     def review(self, upload: Upload) -> Steps[None]:
-        self._review, self.running = Review({}, {}), set()
+        self._review, self.running, self.automatic = Review({}, {}), set(), set()
         if upload.filters is not UNSET:
             held = {each.id for each in upload.held}
             self._review = review = yield from self._report(upload)
             self.running = {review.names[id] for id in held if id in review.names}
             self.answers = {"offered": review.offered, "gone": sorted(held - review.names.keys())}
+            self.automatic = {review.names[id] for id in review.automatic}
+            self.answers["automatic"] = list(review.automatic)
 
     def try_states(self, upload: Upload) -> Steps[None]:
         """A state that an upgraded filter cannot take stays at the device, as do its events."""
         for each in upload.held:
             is_new = each.state and each.id in self._review.names and each.id not in self.returned
-            if is_new and each.version != self._review.offered.get(each.id) and not self.hindrance:
-                name = self._review.names[each.id]
-                self.hindrance = yield from self._ask(
-                    TryState(*self._names, name, each.version, each.state)
-                )
+            if not is_new or each.version == self._review.offered.get(each.id):
+                continue
+            route = self._review.routes.get(each.id, [(self._review.names[each.id], each.version)])
+            for depth, (name, version) in enumerate(route):
+                if name and not self.hindrance:
+                    state = each.state
+                    if each.steps:
+                        state = json.dumps(states_at(json.loads(state), depth))
+                    self.hindrance = yield from self._ask(
+                        TryState(*self._names, name, version, state)
+                    )
 
     def returns(self, upload: Upload) -> bool:
         """Whether an upload has a state that the node has yet to take."""
@@ -75,9 +86,10 @@ class Lender:
             rows = [(seq, text, "") for seq, text in each.results if seq >= first]
             if each.state and each.id not in self.returned:
                 rows.append((upload.end, RESUMES * each.resumes, each.state))
-            header = RESULTS.name, self._names[1]
+            header, route = (RESULTS.name, self._names[1]), self._review.routes.get(each.id)
+            version = json.dumps(route) if route else each.version.lstrip("[")
             events = [
-                Event(DeviceResult(output, state, each.version), *header, seq, each.time)
+                Event(DeviceResult(output, state, version), *header, seq, each.time)
                 for seq, output, state in rows
             ]
             found[self._review.names[each.id]] = build_batch(RESULTS, events) if rows else None
@@ -91,7 +103,7 @@ class Lender:
                 return
             lent = self.answers.setdefault("lent", {})
             if id in self._review.offered and (
-                data := (yield from self._ask(BorrowFilter(*self._names, id)))
+                data := (yield from self._ask(BorrowFilter(*self._names, id, upload.format)))
             ):
                 loan, channel = decode(data, type=FilterLoan), self._review.names[id]
                 room -= len(data)
@@ -115,5 +127,6 @@ class Lender:
 
     def _report(self, upload: Upload, returned: tuple[str, ...] = ()) -> Steps[Review]:
         held = {each.id: each.version for each in upload.held if each.id not in returned}
-        type = self._type.fingerprint
-        return self._ask(ReviewLoans(*self._names, type, held, upload.declined, returned))
+        chains = {each.id: each.steps for each in upload.held if each.steps and each.id in held}
+        about = self._type.fingerprint, held, upload.declined, returned, chains, upload.format
+        return self._ask(ReviewLoans(*self._names, *about))

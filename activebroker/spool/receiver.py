@@ -262,6 +262,9 @@ class Receiver:
         if not self._awaited(upload) or (self._has_events and not served):
             served = f"{host.fabric} {bool(feed.logs):d}"
         receipt = self._receipt(upload, served)
+        if lender.automatic and (demand := feed.demand_without(lender.running - lender.automatic)):
+            unlent = wanted_by(demand, self._type).selection
+            lender.answers |= {} if unlent.version == upload.unlent else {"unlent": unlent}
         if is_closed:
             yield from lender.close(upload)
             feed.keep = not upload.ends

@@ -15,7 +15,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 from activebroker.core import decoding
 from activebroker.core.errors import Cause, InvalidOption, ProtocolError
 from activebroker.device.uplink import PROTOCOL, WAIT
-from activebroker.protocol.loans import MOST_LOANS, Id, Reason
+from activebroker.protocol.loans import MOST_LOANS, Id, Reason, Steps
 from activebroker.spool.trail import Trail, from_text
 
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
@@ -43,6 +43,7 @@ class HeldFilter(Struct, frozen=True):
         int,
         _about("With `state`: how many `^` a result would have in its place.", ge=0, le=2),
     ] = 0
+    steps: Annotated[Steps, _about("Of a chain: each is [id, version], as in its program.")] = ()
 
 
 class Upload(Struct, frozen=True, kw_only=True):
@@ -83,6 +84,8 @@ class Upload(Struct, frozen=True, kw_only=True):
         Annotated[list[HeldFilter], _about("If the device runs filters.", max_length=MOST_LOANS)]
         | UnsetType
     ) = UNSET
+    format: Annotated[int, _about("The latest format of programs that it runs.", ge=1, le=999)] = 1
+    unlent: Annotated[str, _about("The version of the last `unlent`.", max_length=64)] = ""
     borrows: Annotated[
         list[Id], _about("Offered filters, from event `end` on.", max_length=MOST_LOANS)
     ] = []
@@ -224,6 +227,11 @@ class Receipt(Struct, frozen=True, omit_defaults=True):
         UNSET
     )
     gone: Annotated[list[str], _about("Held filters that do not exist any more.")] = []
+    automatic: Annotated[list[str], _about("Held filters to hand back if they do not pay.")] = []
+    unlent: (
+        Annotated[Selection, _about("The selection without those, if it is not the upload's.")]
+        | UnsetType
+    ) = UNSET
     lent: (
         Annotated[dict[str, LentFilter], _about("Those of `borrows` that are at hand, by id.")]
         | UnsetType
@@ -263,5 +271,10 @@ def upload_in(body: bytes) -> Upload:
     is_last = upload.end == upload.published and (upload.ends or upload.leaves)
     if not is_last and any(each.state for each in upload.held):
         raise InvalidOption("A filter's `state` needs end = published, and `ends` or `leaves`.")
+    for held in (each for each in upload.held if each.state and each.steps):
+        try:
+            decoding.decode_json(held.state.encode(), type=dict[str, str])
+        except (msgspec.MsgspecError, *decoding.UNDECODABLE) as error:
+            raise InvalidOption(f"A chain's `state` is no object of strings: {error}.") from None
     # Release 0.4 allows 50 s, which gateways do not.
     return upload if upload.wait <= WAIT else msgspec.structs.replace(upload, wait=WAIT)

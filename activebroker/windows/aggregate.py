@@ -30,6 +30,7 @@ from activebroker.filters.event_time.operator import (
 from activebroker.filters.event_time.ordered import COUNTS, Verdicts
 from activebroker.filters.event_time.settings import Span, Watermark, length
 from activebroker.filters.event_time.timescale import Time, TimeScale
+from activebroker.filters.source.values import NotData
 from activebroker.pickling.identity import is_equal
 from activebroker.shipping.analysis.projection import Reads, of_function
 from activebroker.shipping.filter_spec import event_type_of
@@ -43,6 +44,7 @@ from activebroker.windows.condition import (
     fields_of,
     stored,
 )
+from activebroker.windows.device_panes import program_for
 from activebroker.windows.engine import Limit
 from activebroker.windows.evaluation import FINAL, UPDATE, Aggregation, BoundAggregate, are_updates
 from activebroker.windows.fields import Field
@@ -50,7 +52,14 @@ from activebroker.windows.first_open import FirstOpenWindow
 from activebroker.windows.functions import Collect, Count, Fold, Function, Max, Min, Top
 from activebroker.windows.layouts import Part
 from activebroker.windows.output import result_class
-from activebroker.windows.partial import HASH, PaneMerger, Panes, has_plain_keys, partial_columns
+from activebroker.windows.partial import (
+    HASH,
+    PaneMerger,
+    Panes,
+    first_columns,
+    has_plain_keys,
+    partial_columns,
+)
 from activebroker.windows.shapes import Global, Hopping, Session, Shape, Sliding, Tumbling, is_local
 from activebroker.windows.silence import check_silence, silence_of
 from activebroker.windows.time_order import timed
@@ -513,6 +522,15 @@ class PartialAggregate(Half):
 
     def __why_python__(self, inputs: Inputs) -> Reason | str:
         return self.whole.__why_python__(inputs)
+
+    def __device_program__(self, inputs: Inputs) -> dict[str, Any]:
+        if self.whole.where is not None or self.watermark.max_jump is not None:
+            raise NotData("where or max_jump")
+        binding = self.whole._bind(inputs)
+        columns = first_columns(binding, self.whole._added())
+        program = program_for(binding, columns, self.time_field(""), self.lateness)
+        program["panes"]["takes_stragglers"] = self.__late__ in BY_WINDOW
+        return program
 
     def __earliest__(self, inputs: Inputs) -> Callable[[Time], Mapping[str, Time]]:
         binding = self.whole._bind(inputs)

@@ -77,6 +77,11 @@ class Grid:
             return _Uneven(self.scale, size, hop, offset)
         return Grid(self.scale, hop, hop, offset)
 
+    @property
+    def cuts(self) -> tuple[int, int, int, int]:
+        """The denominator, and over it the hop, the offset, and where in a hop a window ends."""
+        return self._per, self._hop, self._offset, self._size % self._hop
+
     def start(self, index: Any) -> Any:
         return self._time(index * self._hop + self._offset)
 

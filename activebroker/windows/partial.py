@@ -41,6 +41,7 @@ from activebroker.runners.partitioned.key_hash import group_of
 from activebroker.state.format import dumps, loads
 from activebroker.state.parts import parts_in
 from activebroker.windows.condition import Condition
+from activebroker.windows.device_panes import DevicePanes
 from activebroker.windows.engine import Engine
 from activebroker.windows.evaluation import BoundAggregate, Reader, pieces
 from activebroker.windows.fields import Array, Field, Picked, Values, objects, optional
@@ -115,6 +116,11 @@ def _state_columns(binding: BoundAggregate, added: Mapping[str, int]) -> Iterato
         yield columns
 
 
+def first_columns(binding: BoundAggregate, added: Mapping[str, int]) -> list[str]:
+    """The name of each part's first column, which no other definition of an aggregate has."""
+    return [columns[0].name if columns else "" for columns in _state_columns(binding, added)]
+
+
 def _added_in(binding: BoundAggregate, fields: Sequence[str]) -> dict[str, int]:
     """The `added` with which partial results have got these fields."""
     gaps = (name[len("gap") : -len("_0")].partition("_") for name in fields if name[0] == "g")
@@ -149,6 +155,7 @@ class Panes:
         self._reader = Reader(binding, reducers, condition, self._reach, context.results)
         added = _added_in(binding, context.output.field_names)
         self._output = Output(context, partial_columns(binding, added), binding.scale)
+        self.from_device = DevicePanes(binding, first_columns(binding, added))
         # The pane that is open: its start and end, and the time and the number of its last event.
         self._pane: list[Any] | None = None
 
@@ -219,12 +226,22 @@ class Panes:
         """Send the marks that are due, and the states of the closed panes. A mark is the start of
         its pane, its three first fields, and its rank."""
         heads, bodies, self._due, self._held = self._due, [], [], 0
+        closes = self.from_device.rows and [
+            pair
+            for starts, marks, *_, numbers in heads
+            for pair in zip(starts[marks > STATE], numbers[marks > STATE], strict=True)
+        ]
         for closed in self._closed:
             at, until = closed.states[-1] if self._sessions else (closed.start, closed.end)
             keys, until = self._store.origins(closed, until)
             mark = np.full(len(at), STATE)
             heads.append([closed.start, mark, at, until, closed.end, closed.number])
             bodies.append([keys, *self._store.slots.packed(closed)[4:]])
+        for last, number in closes or ():
+            for start, end, body in self.from_device.take(last):
+                head = start, STATE, start, end, end, number
+                heads.append([np.full(len(body[0]), each) for each in head])
+                bodies.append(body)
         self._closed.clear()
         starts, mark, at, until, times, numbers = map(np.concatenate, zip(*heads, strict=True))
         order = np.lexsort((numbers, mark, starts))
@@ -292,13 +309,15 @@ class Panes:
         raise NotImplementedError  # see `Feature.RESET_WATERMARK`
 
     def snapshot(self) -> Any:
-        return self._engine.snapshot(self._binding.layout, {"open pane": self._pane})
+        lent = {"device panes": self.from_device.rows} if self.from_device.rows else {}
+        return self._engine.snapshot(self._binding.layout, {"open pane": self._pane, **lent})
 
     def restore(self, state: Any) -> None:
         parts = parts_in(state, self._binding.layout)
         parts = parts or self._engine.named(state[1]) | {"open pane": state[2]}
         self._engine.load(parts)
         self._pane = parts["open pane"] and list(parts["open pane"])
+        self.from_device.rows = dict(parts.get("device panes", {}))
 
 
 class PaneMerger:

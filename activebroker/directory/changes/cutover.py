@@ -296,8 +296,8 @@ def why_no_pause(context: DirectoryContext, step: Derived) -> str:
     """Why a filter cannot take part in a cutover; empty if it can."""
     if not step.recovers or step.placement.returning:
         return "it runs at its suppliers. Change it in a revision of its own, or move it first"
-    if holders(step):  # it was derived before the pipeline had it
-        return "small devices run it. Move it to a broker, and wait until they have handed it back"
+    if holders(step):  # an apply of more than this step has recalled it
+        return "small devices run it. Apply again, when they have handed it back"
     if step.stopped or [each.node in context.members for each in step.stages.values()] != [True]:
         return "it is stopped, or has no place. Repair it in a revision of its own"
     for stopped in stopped_below(context.graph, step):

@@ -44,6 +44,7 @@ from activebroker.directory.pipelines.places import (
     used_brokers,
 )
 from activebroker.directory.pipelines.removal import Removal
+from activebroker.directory.placement import loans
 from activebroker.directory.placement.at_readers import ReaderPlacement
 from activebroker.directory.placement.at_supplier import SupplierPlacement
 from activebroker.directory.placement.moves import MoveCoordinator
@@ -70,6 +71,7 @@ from activebroker.directory.topology.names import (
 )
 from activebroker.directory.topology.parts import CONSUMER, FIXED_PLACES, SUPPLIER
 from activebroker.directory.topology.roles import Keeper, Log, Sink
+from activebroker.directory.topology.spools import has_small_devices
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.protocol.orders import Deploy, Undeploy
 from activebroker.protocol.pipelines import READERS, PipelineInfo, Revision, Step
@@ -132,7 +134,27 @@ class Applier:
                 map(self.upgrades.is_dormant, self._derived([*upgraded, *body.resized]))
             )
             requests += [*body.upgrades, *(() if is_repair else map(CloseChannel, known))]
+            if held := loans.recall(self.context, self._cut_at_brokers(body)):
+                return held
         return next(filter(None, map(self.obstacle_of, requests)), None)
+
+    def _cut_at_brokers(self, body: ApplyPipeline) -> list[Derived]:
+        """The steps that small devices have to hand back before a revision: those that it changes,
+        removes or gives another parent. A revision that only upgrades one step needs no cut."""
+        new, last = body.revision, list[Revision]()
+        with suppress(DataUnavailable):  # the change itself raises that
+            last = revisions.history(self.context, new.pipeline)[-1:]
+        staying = {step.name for step in new.steps}.difference(body.replaced)
+        names = [*(step.name for each in last for step in each.steps), *body.replaced]
+        gone = self._derived(name for name in names if name not in staying)
+        upgraded, heads = self._derived(e.channel for e in body.upgrades), [*self._parents(new)]
+        adds = any(not self._exists(step.name) for step in new.steps)
+        if not (gone or heads or adds) and len({each.whole for each in upgraded}) <= 1:
+            return []
+        # Where several steps get another parent, the step above them pauses too.
+        above = [each for head in heads for each in lineage(head)] if len(heads) > 1 else []
+        found = [*gone, *upgraded, *heads, *(each for each in above if isinstance(each, Derived))]
+        return [step for each in found for step in each.whole.steps]
 
     def read(self, body: ReadPipeline) -> Change[PipelineInfo]:
         yield from ()
@@ -169,6 +191,8 @@ class Applier:
             for e in new.steps
             if e.name in (*body.moved, *body.replaced, *body.spliced) or not self._exists(e.name)
         )
+        for step in self._cut_at_brokers(body):  # no loan begins before this change has ended
+            step.placement.recalled.clear()
         with self.pools.held(_pools(new, coming)):
             yield from self._apply(body, history, last)
 
@@ -441,7 +465,10 @@ class Applier:
             )
             at = places.host() if step.at == READERS else places.of(step)
             definition = Definition(blank, new.owner, shard=step.shard)
-            if at == SUPPLIER:
+            is_lent = at == SUPPLIER and has_small_devices(parent.root)
+            if is_lent:  # its stage is at a broker, as that of each step that devices may run
+                at = places.host()
+            elif at == SUPPLIER:
                 text = (
                     f"{step.name!r} cannot be inserted at its suppliers. Insert it, then move it."
                 )
@@ -449,6 +476,7 @@ class Applier:
             planned = plan.Step(step.name, FilterRole(), (parent.name,), at, step.type, definition)
             cutover.insert(inserted := add_step(context, planned), envelope)
             places.note(step, inserted)
+            inserted.placement.asked = SUPPLIER if is_lent else inserted.placement.asked
         for step in (each for each in new.steps if each.name in body.heirs):
             heir, at = body.heirs[step.name], places.of(step)
             add = cutover.inheritance.add(step, heir, at, new.owner, body.patience)

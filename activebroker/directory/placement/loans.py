@@ -1,14 +1,16 @@
-"""Lends filters at `"supplier"` to small devices.
+"""Lends chains of steps at `"supplier"` to small devices.
 
-Such a filter has its stage at a broker. A device borrows its source and the state of its own
-stream, sends results in place of events, and hands the state back. The device knows what it holds;
-its record here serves `status`, and the refusal of changes that its state could not follow.
+Such a step has its stage at a broker. A device borrows the sources of a chain and the states of its
+own stream, sends results in place of events, and hands the states back. A chain has the id of its
+first step, and a single filter is a chain of one. The device knows what it holds; its record here
+serves `status`, and the changes that have to wait for its state or could not follow it.
 """
 
 from __future__ import annotations
 
 import hashlib
 import math
+from collections.abc import Iterable
 
 from activebroker.core.combinations import Feature
 from activebroker.core.decoding import decode
@@ -17,16 +19,26 @@ from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreac
 from activebroker.core.timeouts import ORDER_TIMEOUT
 from activebroker.directory.devices import device_filters, devices
 from activebroker.directory.placement.moves import MoveCoordinator
-from activebroker.directory.requests import pipeline_steps
 from activebroker.directory.requests.context import DirectoryContext
+from activebroker.directory.requests.hops import lineage
 from activebroker.directory.requests.steps import Ask, Attempt, Calls, Change
-from activebroker.directory.topology.channels import Derived, Root
+from activebroker.directory.topology.channels import Channel, Derived, Root
 from activebroker.directory.topology.names import broker_named, channel_named
 from activebroker.directory.topology.parts import SUPPLIER
+from activebroker.directory.topology.roles import PartialAggregator
 from activebroker.directory.topology.spools import HAS_SMALL_DEVICES, has_small_devices, holders
+from activebroker.filters.source.programs import (
+    DEEPER,
+    FIRST_FORMAT,
+    FORMAT,
+    ChainStep,
+    chained,
+    format_of,
+)
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.loans import (
     MOST_LOANS,
+    MOST_STEPS,
     BorrowFilter,
     OffloadFilters,
     Review,
@@ -35,11 +47,13 @@ from activebroker.protocol.loans import (
 )
 from activebroker.protocol.specs import DIRECT
 from activebroker.protocol.states import ReportState
+from activebroker.protocol.versions import CHAINS
 from activebroker.runners.loans import FilterLoan, upgrades_in, version_of
 from activebroker.shipping.envelopes.signed_envelope import Envelope
-from activebroker.shipping.source_program import unfit
+from activebroker.shipping.source_program import BY_PREDICATE, is_predicate, timing_in, unfit
 
-IS_STEP = "It is a step of a pipeline, whose next revision needs all its state."
+RECALL = 300.0  # seconds for which a change keeps its steps from the devices: over two heartbeats
+Chain = list[Derived]
 
 
 def review(context: DirectoryContext, body: ReviewLoans) -> Change[Review]:
@@ -49,54 +63,109 @@ def review(context: DirectoryContext, body: ReviewLoans) -> Change[Review]:
     root = channel_named(context.graph, body.channel).root
     if (device := root.devices.get(body.supplier)) is None:
         return Review({}, {})
-    offered = _offered(context, root, body.supplier, body.type)
+    offered = _offered(context, root, body.supplier, body.format, body.type)
     filters, loans = device.filters or {}, device.loans or {}
     lent = (context.graph.channels.get(name) for name in filters | loans)
-    known = {_id(context, e): e for e in lent if isinstance(e, Derived) and not e.closed} | offered
+    steps = [e for e in lent if isinstance(e, Derived) and not e.closed]
+    steps += [step for chain in offered.values() for step in chain]
+    known = {_id(context, step): step for step in steps}
     for id, reason in body.declined.items():
-        if id in known:
-            known[id].placement.unlent = f"Device {body.supplier!r} has handed it back: {reason}"
-    held = {known[id].name: version for id, version in body.held.items() if id in known}
+        for step in offered.get(id, [known[id]] if id in known else ()):
+            step.placement.unlent = f"Device {body.supplier!r} has handed it back: {reason}"
+    routes = {
+        id: _route(root, known, body.chains.get(id, [(id, version)]))
+        for id, version in body.held.items()
+        if id in known and known[id].parent is root
+    }
+    held = {name: version for route in routes.values() for name, version in route if name}
     for unheld in (each for each in known.values() if each.name not in held):
         unheld.placement.stuck.discard(body.supplier)
     # A delayed upload may lack a filter, or name one that has been handed back since.
     loans = {name: id for name, id in loans.items() if id in known and id not in body.returned}
-    loans |= {known[id].name: id for id in body.held if id in known and known[id].name in filters}
+    loans |= {name: id for id, route in routes.items() for name, _ in route if name in filters}
     devices.holds(context, root, body.supplier, held, loans)
-    versions = {id: version_of(each.envelope) for id, each in offered.items()}
-    return Review(versions, {id: e.name for id, e in known.items() if id in offered | body.held})
+    return Review(
+        {id: _version(context, chain) for id, chain in offered.items()},
+        {id: known[id].name for id in offered | routes},
+        {id: route for id, route in routes.items() if id in body.chains},
+        tuple(id for id in routes if known[id].placement.is_automatic),
+    )
+
+
+def _route(
+    root: Root, known: dict[str, Derived], steps: Iterable[tuple[str, str]]
+) -> list[tuple[str, str]]:
+    """Return the channel and the version of each step that a device holds. The channel is empty
+    from the first step on that is gone."""
+    route: list[tuple[str, str]] = []
+    parent: Channel | None = root
+    for id, version in steps:
+        parent = known[id] if id in known and known[id].parent is parent else None
+        route.append((parent.name if parent else "", version))
+    return route
 
 
 def borrow(context: DirectoryContext, body: BorrowFilter) -> Change[bytes | None]:
-    """Lend a filter to a device. Returns the encoded `FilterLoan`, which may be a refusal, or None
-    if the filter is not available now. Raises UnknownChannel, and what the filter's constructor
-    raises."""
+    """Lend a chain to a device. Returns the encoded `FilterLoan`, which may be a refusal, or None
+    if the chain is not available now. Raises UnknownChannel."""
     root = channel_named(context.graph, body.channel).root
-    if (channel := _offered(context, root, body.supplier).get(body.filter)) is None or len(
-        channel.places
-    ) != 1:
+    chain = _offered(context, root, body.supplier, body.format).get(body.filter, [])
+    places = [step.places for step in chain]
+    if not chain or any(len(each) != 1 for each in places):
         return None
-    ((node, stage),) = places = channel.places
-    if channel.name in pipeline_steps.owners(context):
-        loan = FilterLoan(refusal=IS_STEP)
-    else:
+    steps, states = list[ChainStep](), dict[str, str]()
+    for step, ((node, stage),) in zip(chain, places, strict=True):
         try:
-            (found,) = yield from Ask[bytes | None](
-                [(node, ReportState(stage, b"", body.supplier))]
-            )
+            calls: Calls = [(node, ReportState(stage, b"", body.supplier))]
+            (found,) = yield from Ask[bytes | None](calls)
         except (Unreachable, DeadlineExceeded):
             return None
         except ActiveBrokerError as error:
             found = encoded(FilterLoan(refusal=str(error)))
-        if not found or places != channel.places or body.supplier not in root.devices:
+        if not found or places != [e.places for e in chain] or body.supplier not in root.devices:
             return None
         loan = decode(found, type=FilterLoan)
-    channel.placement.unlent = loan.refusal
-    if not loan.refusal:
-        device = root.devices[body.supplier]
-        held = (device.filters or {}) | {channel.name: loan.version}
-        devices.holds(context, root, body.supplier, held, device.loans or {})
-    return encoded(loan)
+        step.placement.unlent = loan.refusal
+        if loan.refusal and steps:  # the earlier steps can do without it
+            step.placement.recalled[body.supplier] = context.now + RECALL
+            return None
+        if loan.refusal:
+            return found
+        states |= {DEEPER * len(steps) + key: state for key, state in loan.states.items()}
+        steps.append(ChainStep(_id(context, step), loan.version, step.name, loan.program))
+    device = root.devices[body.supplier]
+    held = (device.filters or {}) | {each.channel: each.version for each in steps}
+    devices.holds(context, root, body.supplier, held, device.loans or {})
+    return encoded(FilterLoan(_joined([each[:2] for each in steps]), chained(steps), states))
+
+
+def recall(context: DirectoryContext, steps: Iterable[Derived]) -> str | None:
+    """Have the devices hand these steps back. Returns whom a change has to wait for, or None.
+
+    A device's results are final, and enter the fabric after the last step of its chain. So a change
+    that needs all events to pass a step at its broker waits until no device holds that step.
+    """
+    waits = None
+    for step in steps:
+        records = step.root.devices.items()
+        lent = (name for name, each in records if step.name in (each.loans or ()))
+        if held := sorted({*holders(step), *lent}):
+            step.placement.recalled |= dict.fromkeys(held, context.now + RECALL)
+            waits = (
+                f"Device {held[0]!r} runs {step.name!r}, and hands it back at its next request, "
+                "which is at its heartbeat if it is idle. Try again after that, give a longer "
+                "timeout, or forget the device. It has not done so"
+            )
+    return waits
+
+
+def recall_above(context: DirectoryContext, name: str) -> str | None:
+    """`recall` the steps whose output passes by a channel's input, for a switch to that channel."""
+    way = lineage(context.graph.channels[name]) if name in context.graph.channels else []
+    above = (each for each in way if isinstance(each, Derived))
+    return recall(
+        context, [e for step in above for e in context.graph.children(step) if e not in way]
+    )
 
 
 def try_state(context: DirectoryContext, body: TryState) -> Change[str]:
@@ -104,7 +173,7 @@ def try_state(context: DirectoryContext, body: TryState) -> Change[str]:
     Returns why not, or an empty string. Raises UnknownChannel."""
     root = channel_named(context.graph, body.channel)
     channel = context.graph.channels.get(body.filter)
-    if not isinstance(channel, Derived) or channel.parent is not root or channel.stopped:
+    if not isinstance(channel, Derived) or channel.root is not root or channel.stopped:
         return ""
     if body.supplier not in holders(channel):
         return ""
@@ -141,39 +210,86 @@ def offload(
             why = f"Device {body.supplier!r} has offloaded it."
             yield from moves.displace(step, to, body.patience, why)
 
-    for offered in _offered(context, root, "").values():
-        yield from displace(offered)
+    for chain in _offered(context, root, "", FORMAT).values():
+        yield from displace(chain[0])
 
 
 def _offered(
-    context: DirectoryContext, root: Root, supplier: str, type: str = ""
-) -> dict[str, Derived]:
-    """The filters that a device may run, by id. `type` is the version that its events have."""
-    found: dict[str, Derived] = {}
-    for child in context.graph.children(root):
-        if len(found) < MOST_LOANS and _has_program(child) and not _obstacle(child):
-            is_recalled = context.now < child.placement.recalled.get(supplier, -math.inf)
-            own = None if is_recalled else child.envelope.input
-            found |= {_id(context, child): child} if own and type in ("", own.fingerprint) else {}
+    context: DirectoryContext, root: Root, supplier: str, format: int, type: str = ""
+) -> dict[str, Chain]:
+    """The chains that a device may run, by id. `format` is the latest of its programs, and `type`
+    the version that its events have."""
+    found: dict[str, Chain] = {}
+    for child in _fed_by(context, root, supplier):
+        if len(found) < MOST_LOANS and (chain := _chain(context, child, supplier, format)):
+            own = child.envelope.input
+            if own and type in ("", own.fingerprint) and not all(map(_by_predicate, chain)):
+                found[_id(context, child)] = chain
     return found
 
 
-def _has_program(channel: Derived) -> bool:
-    findings = channel.envelope.findings
-    is_wanted = channel.placement.asked == SUPPLIER and not (channel.closed or channel.stopped)
-    return is_wanted and findings is not None and bool(findings.program)
+def _chain(context: DirectoryContext, first: Derived, supplier: str, format: int) -> Chain:
+    """Return the longest chain that a device can run from a step on."""
+    format = format if context.protocol >= CHAINS else FIRST_FORMAT
+    chain: Chain = []
+    step: Derived | None = first
+    while step is not None and len(chain) < (1 if format == FIRST_FORMAT else MOST_STEPS):
+        if not _runs_at(context, step, supplier, format):
+            break
+        chain.append(step)
+        step = _only_consumer(context, step, supplier)
+    return chain
 
 
-def _obstacle(channel: Derived) -> str:
-    """Why a filter with a program is not offered; empty if it is."""
-    onward, definition = channel.onward, channel.definition
-    if channel.parent is not channel.root or type(channel) is not Derived:
-        return "Only the first filter below the devices' channel runs at them."
-    if channel.root.routing != DIRECT or definition.replay or definition.gated or channel.shard:
+def _runs_at(context: DirectoryContext, step: Derived, supplier: str, format: int) -> bool:
+    """Whether a device may run a step, given that it runs those before."""
+    if step.placement.asked != SUPPLIER or step.closed or step.stopped or _obstacle(step):
+        return False
+    findings = step.envelope.findings
+    is_recalled = context.now < step.placement.recalled.get(supplier, -math.inf)
+    return findings is not None and format_of(findings.program) <= format and not is_recalled
+
+
+def _fed_by(context: DirectoryContext, channel: Channel, supplier: str) -> list[Derived]:
+    """Return the steps that get a supplier's events from a channel."""
+    return [each for each in context.graph.children(channel) if not each.closed]
+
+
+def _only_consumer(context: DirectoryContext, step: Derived, supplier: str) -> Derived | None:
+    """Return the next step, unless anything else needs a supplier's events from a step."""
+    children = _fed_by(context, step, supplier)
+    has_others = any(not isinstance(each.makes, Derived) for each in step.inlets.values())
+    is_alone = len(children) == 1 and not (has_others or step.recovery.consumers.are_awaited)
+    return children[0] if is_alone else None
+
+
+def _obstacle(step: Derived) -> str:
+    """Why no device runs a step, wherever it is in a chain; empty if one may."""
+    definition, findings = step.definition, step.envelope.findings
+    if not (findings and findings.program):
+        return (findings and findings.why_no_program) or "Derive it again, to give it its source."
+    if type(step) not in (Derived, PartialAggregator):
+        return "It is a part of another step."
+    if step.root.routing != DIRECT or definition.replay or definition.gated or step.shard:
         return "Its events do not come straight from the devices, from its start on."
-    if onward.paced or onward.json != EVERYTHING.json:
-        return "The devices apply its subscribers' predicates instead."
-    return unfit(channel.envelope)
+    return unfit(step.envelope)
+
+
+def _by_predicate(step: Derived) -> str:
+    """Why devices need not run a step to do its work; empty if they do."""
+    if is_predicate(step.envelope):
+        return BY_PREDICATE
+    is_pushed = step.onward.paced or step.onward.json != EVERYTHING.json
+    return "The devices apply its subscribers' predicates instead." if is_pushed else ""
+
+
+def _version(context: DirectoryContext, chain: Chain) -> str:
+    return _joined([(_id(context, step), version_of(step.envelope)) for step in chain])
+
+
+def _joined(steps: list[tuple[str, str]]) -> str:
+    """Return the version of a chain, from the ids and versions of its steps."""
+    return steps[0][1] if len(steps) == 1 else hashlib.sha256(encoded(steps)).hexdigest()[:12]
 
 
 def _id(context: DirectoryContext, channel: Derived) -> str:
@@ -184,17 +300,23 @@ def _id(context: DirectoryContext, channel: Derived) -> str:
     return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:12]
 
 
-def explained(channel: Derived, is_step: bool = False) -> str:
+def explained(context: DirectoryContext, channel: Derived) -> str:
     """Say, for `status`, why a filter is not at the place that was asked for, and how many small
     devices run it."""
-    placement, findings = channel.placement, channel.envelope.findings
-    if not (placement.asked == SUPPLIER != channel.at and has_small_devices(channel.root)):
+    placement, first = channel.placement, channel
+    if placement.asked != SUPPLIER or not has_small_devices(channel.root):
         return placement.instead
-    if not _has_program(channel):
-        why = (findings and findings.why_no_program) or "Derive it again, to give it its source."
-    elif is_step and not holders(channel):
-        why = IS_STEP
-    elif not (why := _obstacle(channel)):
+    while isinstance(first.parent, Derived):
+        first = first.parent
+    if first.at == SUPPLIER or SUPPLIER == channel.at != first.placement.asked:
+        return placement.instead
+    chain = _chain(context, first, "", FORMAT)
+    if channel not in chain:
+        why = _by_predicate(channel) or _obstacle(channel)
+        why = why or "The step before it has another consumer, or does not run at them."
+    elif all(map(_by_predicate, chain)):
+        why = _by_predicate(channel)
+    else:
         count = len(holders(channel))
         why = f"{count:,} of them run it." if count else "Those with run_filters=True may run it."
         why += f" {placement.unlent}".rstrip()
@@ -209,7 +331,9 @@ def check_change(channel: Derived, envelope: Envelope) -> None:
     keys = {each.findings and each.findings.key for each in (before, envelope)}
     if envelope.findings and envelope.findings.is_timed:
         what, names = "cannot begin to use event time, as with timers or a ttl", list(held)
-    elif unfit(envelope) or len(keys) > 1:
+    elif timing_in(before) and timing_in(before) != timing_in(envelope):
+        what, names = "must keep its lateness, and stay a window that devices run", list(held)
+    elif unfit(envelope) or len(keys) > 1 or bool(before.alignment) != bool(envelope.alignment):
         what, names = "cannot become another kind of filter", list(held)
     elif envelope.lineage.migration or before.lineage.migration:
         number = upgrades_in(version_of(before))

@@ -49,7 +49,7 @@ from activebroker.directory.topology.names import (
 from activebroker.directory.topology.parts import CONSUMER, SPARK, SUPPLIER, PlacedOutlet
 from activebroker.directory.topology.pools import pool_with
 from activebroker.directory.topology.recovery_records import NoCheckpoint, Refusals
-from activebroker.directory.topology.roles import Log, Partitioned, Sink
+from activebroker.directory.topology.roles import Log, PartialAggregator, Partitioned, Sink
 from activebroker.directory.topology.spools import (
     HAS_SMALL_DEVICES,
     has_small_devices,
@@ -176,7 +176,8 @@ class MoveCoordinator:
             return
         if (
             body.to == SUPPLIER
-            and type(channel) is Derived
+            and isinstance(channel, Derived)
+            and type(channel) in (Derived, PartialAggregator)
             and channel.at != SUPPLIER
             and has_small_devices(channel.parent)
         ):

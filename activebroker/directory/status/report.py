@@ -84,8 +84,6 @@ def channel_rows(
                 )
             if name in pipelines:
                 row = structs.replace(row, pipeline=pipelines[name], serial=serial.get(name, ""))
-                if isinstance(channel, Derived):
-                    row = structs.replace(row, instead=loans.explained(channel, is_step=True))
             if isinstance(channel, Derived) and channel.shard is not None:
                 row = structs.replace(row, shard_of=channel.shard.whole)
             rows.append(row)
@@ -261,7 +259,7 @@ def _channel(context: DirectoryContext, channel: Channel) -> ChannelStatus:
         role=channel.part.role if isinstance(channel, Partitioned) else "",
         at=channel.at,
         asked=channel.placement.asked,
-        instead=loans.explained(channel),
+        instead=loans.explained(context, channel),
         at_devices=len(holders(channel)) if channel.placement.asked == SUPPLIER else 0,
         answers=()
         if channel.outer or channel.closed

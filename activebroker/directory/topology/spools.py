@@ -29,7 +29,7 @@ def has_small_devices(channel: Channel) -> bool:
 
 def holders(channel: Derived) -> dict[str, str]:
     """Return the small devices that hold a filter, each with the version that it holds."""
-    records = channel.root.devices.items() if channel.parent is channel.root else ()
+    records = channel.root.devices.items()
     held = ((name, (each.filters or {}).get(channel.name)) for name, each in records)
     return {name: version for name, version in held if version is not None}
 

@@ -213,6 +213,11 @@ class Operator(FIFOFilter[Any]):
         emit."""
         return ""
 
+    def __device_program__(self, inputs: Inputs) -> dict[str, Any] | None:
+        """If small devices can condense the operator's input, return the settings of their program.
+        Raises NotData for an option that they lack."""
+        return None
+
     def __max_jump_above__(self) -> Span | None:
         """Return the `max_jump` of the half at the suppliers, if this is the half that merges."""
         return None

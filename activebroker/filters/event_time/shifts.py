@@ -11,9 +11,8 @@ from typing import Any
 
 import numpy as np
 
-# For sizes in a range, `count` ticks make `units`. A tick is the microsecond of a date in seconds,
-# milliseconds or nanoseconds. Between the ranges, the sum of whole floats is exact already.
-TICKS = (0.0, 2.0**33, 1e6, 1.0), (2.0**33, 2.0**43, 1e3, 1.0), (2.0**53, 2.0**62, 1.0, 1e3)
+from activebroker.core.ticks import TICKS, in_ticks, ticks_in
+
 _FEW = 8  # times, up to which Python is quicker than numpy
 
 
@@ -26,9 +25,7 @@ def shifted(time: Any, span: Any) -> Any:
             return -math.inf  # an int far below all floats; those far above are no times
         return (datetime.min if span < timedelta(0) else datetime.max).replace(tzinfo=time.tzinfo)
     if isinstance(total, float):
-        if 2.0**30 < time < 2.0**31 and 2.0**30 < total < 2.0**31 and not span % 1:
-            return total  # whole seconds leave the fraction of a recent date as it is
-        return _in_ticks(time, span, total) if span else total
+        return in_ticks(time, span, total)
     if isinstance(total, np.ndarray) and total.dtype.kind == "f" and span:
         if len(time) <= _FEW:
             return np.array([shifted(each, span) for each in time.tolist()])
@@ -36,25 +33,8 @@ def shifted(time: Any, span: Any) -> Any:
     return total
 
 
-def ticks_in(span: float, count: float, units: float) -> int | None:
-    """Return the number of ticks in a span; None unless that is a whole number."""
-    ticks = round(span * count / units)
-    return ticks if ticks * units / count == span else None
-
-
-def _in_ticks(time: float, span: float, total: float) -> float:
-    size = abs(time) + abs(span)
-    for least, most, count, units in TICKS:
-        if least <= size < most and (length := ticks_in(span, count, units)) is not None:
-            ticks = round(time * count / units)
-            nearest, exact = ticks * units / count, (ticks + length) * units / count
-            # A time between two ticks keeps its digits, and its order with the times around it.
-            return exact if time == nearest else (max if time > nearest else min)(total, exact)
-    return total
-
-
 def _all_in_ticks(times: Any, span: float, totals: Any) -> Any:
-    """`_in_ticks` for a column."""
+    """`in_ticks` for a column."""
     first, last = times.min(), times.max()
     if 2.0**30 + abs(span) < first and last < 2.0**31 - abs(span) and not span % 1:
         return totals

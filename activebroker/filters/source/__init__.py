@@ -7,7 +7,8 @@ State and output return as JSON too, and reading them calls no function that the
 A device does only what is sure to equal a broker's run. In any other case it hands the filter back,
 and the broker gets the event.
 
-Read `runner.py` first, which runs a program. `definitions.py` builds its functions and classes, and
-`values.py` encodes values. `shipping/source_program.py` writes the program where the filter is
-derived, and `runners/loans.py` is the broker's side.
+Read `runner.py` first, which runs the program of a filter or a map. `definitions.py` builds its
+functions and classes, `values.py` encodes values, and `contents.py` converts events. `panes.py`
+runs the program of a window, and `chain.py` those of several steps. `shipping/source_program.py`
+writes a program where the step is derived, and `runners/loans.py` is the broker's side.
 """

@@ -7,25 +7,22 @@ error of the filter. The device then hands the filter back, and the broker gets 
 from __future__ import annotations
 
 import copy
-import json
-from collections.abc import Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from logging import Logger
 from re import Pattern
-from types import FunctionType, ModuleType
+from types import FunctionType, GeneratorType, ModuleType
 from typing import Any, NamedTuple, NoReturn
 
 from activebroker.events.event import Event
 from activebroker.filters.filter import CURRENT, FIFOFilter, forwards_later, refuse_unrun
 from activebroker.filters.keyed import KeyedFilter
+from activebroker.filters.source.contents import Fields, fits, values_in
 from activebroker.filters.source.definitions import Definitions
-from activebroker.filters.source.values import SCALARS, NotData, Reader, Writer, attributes_of
+from activebroker.filters.source.values import MOST_VALUES, NotData, Reader, Writer, attributes_of
 
-FORMAT = 1
 MOST_STATE = 1 << 20  # bytes of one filter at one device
-MOST_OUTPUT = 256 << 10  # bytes for one event
 SETTINGS = ""  # the key of a state that the device only keeps for the broker
 _CODE = type, ModuleType, Pattern, Logger
-Fields = Mapping[str, list[str]] | None
 
 
 class Changes(NamedTuple):
@@ -50,14 +47,34 @@ def _is_same_code(one: Any, other: Any) -> bool:
     return isinstance(one, _CODE) and one == other
 
 
+class SourceMap(FIFOFilter):
+    """Stands for a `Map`, or with `many` for a `FlatMap`, whose modules a device lacks."""
+
+    __not_state__ = FIFOFilter.__not_state__ | {"function", "many"}
+
+    def __init__(self, function: Callable[[Any], Any], many: bool) -> None:
+        self.function, self.many = function, many
+
+    def enqueue(self, event: Event) -> None:
+        if (returned := self.function(event.content)) is None:
+            return
+        if not self.many:
+            refuse_unrun(returned)
+        elif type(returned) not in (list, tuple, GeneratorType):
+            raise NotData("a result of flat_map that is no list, tuple or generator")
+        is_lazy = type(returned) is GeneratorType  # it may change an item, and yield it again
+        for content in returned if self.many else [returned]:
+            if len(self._forwarded) >= MOST_VALUES:
+                raise NotData("too many values")
+            if content is not None:
+                self._forwarded.append(event.replace(copy.copy(content) if is_lazy else content))
+
+
 class SourceRunner:
     """Runs a filter's program for one supplier. `states` has the instances' states by key. The
     constructor raises whatever loading the program raises."""
 
-    def __init__(self, program: str, supplier: str, states: Mapping[str, str]) -> None:
-        found = json.loads(program)
-        if found["format"] > FORMAT:
-            raise NotData(f"a program of format {found['format']}")
+    def __init__(self, found: Mapping[str, Any], supplier: str, states: Mapping[str, str]) -> None:
         self._definitions = Definitions(found["sources"])
         built = self._definitions.build(found["values"], found["scopes"])
         self._cls, self._input, self._output, *self._args = built
@@ -95,17 +112,15 @@ class SourceRunner:
             del self._instances[key]
             self._nbytes -= sum(map(len, self._stored.pop(key, ())))
         for forwarded in self.forwarded:
-            if type(forwarded) is not Event or not self._fits(forwarded.content):
+            if type(forwarded) is not Event or not fits(
+                forwarded.content, self._output, self._fields[1]
+            ):
                 raise NotData("output that may not fit the channel's type")
         return self.forwarded
 
     def output(self, events: list[Event]) -> str:
-        """Serialise the events that one event has produced. Raises NotData, also if they are too
-        large."""
-        text = Writer(self._classes, self._header[1], shares=False).text(events)
-        if len(text) > MOST_OUTPUT:
-            raise NotData(f"more than {MOST_OUTPUT >> 10} KiB of output for one event")
-        return text
+        """Serialise the events that one event has produced. Raises NotData."""
+        return Writer(self._classes, self._header[1], shares=False).text(events)
 
     def take_changes(self) -> Changes:
         """Return the changes since the last call. Raises NotData."""
@@ -124,24 +139,8 @@ class SourceRunner:
         return changes
 
     def _content(self, text: str) -> Any:
-        content, fields = json.loads(text), self._fields[0]
-        if content is None:
-            raise NotData("an event that was damaged in the spool")
-        if fields is None:
-            return content
-        if fields.keys() < content.keys():  # the port ignores other keys too
-            content = {name: content[name] for name in fields}
-        for name, value in content.items():
-            if type(value) is int and "float" in fields.get(name, ()) and float(value) == value:
-                content[name] = float(value)
-        if not _are_plain(content, fields):
-            raise NotData("an event that the port has to convert or refuse")
-        return self._input(**content)
-
-    def _fits(self, content: Any) -> bool:
-        if (fields := self._fields[1]) is None:
-            return type(content) is dict and _is_json(content)
-        return type(content) is self._output and _are_plain(attributes_of(content), fields)
+        values = values_in(text, self._fields[0])
+        return values if self._fields[0] is None else self._input(**values)
 
     def _key(self, content: Any) -> Any:
         if callable(declared := self._cls.key):
@@ -192,22 +191,3 @@ class SourceRunner:
 
     def __getattr__(self, name: str) -> NoReturn:
         raise NotData(f"{name}, which needs event time")
-
-
-def _are_plain(values: Mapping[str, Any], fields: Mapping[str, list[str]]) -> bool:
-    return all(type(v).__name__ in fields.get(n, ()) and _is_json(v) for n, v in values.items())
-
-
-def _is_json(value: Any) -> bool:
-    """Whether every channel of `Json` takes a value, as it is or converted."""
-    if (cls := type(value)) is dict:
-        return all(type(key) is str and _is_json(key) and _is_json(v) for key, v in value.items())
-    if cls is list or cls is tuple:
-        return all(map(_is_json, value))
-    if cls is int:
-        return bool(-(2**63) <= value < 2**63)
-    if cls is float:
-        return bool(value - value == 0)
-    if cls is str:
-        return bool(value.isascii() or value.encode(errors="ignore").decode() == value)
-    return cls in SCALARS or cls.__module__ in ("datetime", "decimal")

@@ -69,7 +69,7 @@ from activebroker.protocol.flows import (
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offset, Offsets, later
 from activebroker.protocol.totals import Counts
-from activebroker.runners.loans import is_results
+from activebroker.runners.loans import is_results, next_step
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from derivation.protocol import Error
 
@@ -262,6 +262,9 @@ class Outlet(Retention):
         self.advance(supplier, chunk.upto, rows, chunk.nbytes)
         chunk.origin = chunk.origin or object()
         self.spread, self._fitting = (0, 0), math.inf
+        if is_results(chunk.batch):
+            self._give_results(next_step(chunk.batch), chunk.batch, chunk.upto)
+            return
         found = self.subscribers.wanting(chunk, None if without else self._serve_shared)
         if without:
             found = [each for each in found if each[0].name not in without]
@@ -282,10 +285,11 @@ class Outlet(Retention):
     def emit_results(self, subscriber: str, batch: Batch) -> None:
         """Send a filter's stage the results that a small device has computed for it; see
         `runners/loans.py`."""
+        self._give_results(subscriber, batch, (self.stream, batch.last_seq + 1))
+
+    def _give_results(self, subscriber: str, batch: Batch, upto: Offset) -> None:
         if (known := self.subscribers.get(subscriber)) is not None and not known.closed:
-            self._give(
-                known, batch.supplier, Chunk(batch, False, (self.stream, batch.last_seq + 1))
-            )
+            self._give(known, batch.supplier, Chunk(batch, False, upto))
 
     def advance(self, supplier: str, upto: Offset, events: int, nbytes: int) -> None:
         """Set a supplier's offset, and add the events and bytes to the outlet's counters."""
@@ -550,7 +554,7 @@ class Outlet(Retention):
             self._put(subscriber, supplier, after)
 
     def _put(self, subscriber: Subscriber, supplier: str, item: Chunk | StreamEnded) -> None:
-        if self.spooled and isinstance(item, Chunk) and is_results(item.batch):
+        if isinstance(item, Chunk) and is_results(item.batch):
             self.send_progress(subscriber.name)
             self._send_to(subscriber, supplier, item)
             return

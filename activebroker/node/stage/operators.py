@@ -46,7 +46,7 @@ from activebroker.protocol.flows import FlowOpened, StreamEnded
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.totals import Counts
-from activebroker.runners.loans import resumes_at
+from activebroker.runners.loans import is_of_chain, is_results, resumes_at
 from activebroker.runners.partitioned.parcels import group_prefix, spread, suppliers_in
 from activebroker.runners.partitioned.part import KEY_GROUP, PARTITIONER, Part
 from activebroker.runners.results import RunResult
@@ -288,15 +288,14 @@ class FilterOperator(StageOperator):
             return self.stateless
         if is_progress(item.batch):  # unless it needs that, a remnant of the version before
             return not (self._tracks or self.aligns)
-        return self.exact and item.certain
+        return self.exact and item.certain and not is_results(item.batch)
 
     def made(self, result: RunResult, piece: WorkPiece, inputs: Offsets) -> list[Item]:
+        _note_rollbacks(result, piece, inputs, self._is_stateful)
         if self.reorders:
             return _as_numbered(result, "" if self.aligns else piece.suffix)
         made: list[Item] = []
         suffix = piece.suffix
-        if self._is_stateful:
-            _note_rollbacks(result, piece, inputs)
         for batch in result.batches:
             if suffix:  # what is made of replayed events stays in their stream
                 batch = batch.of_supplier(batch.supplier + suffix)
@@ -527,15 +526,17 @@ def _spans(items: Iterable[Item]) -> Spans:
     return tuple((supplier_of(item), item.upto) for item in items)
 
 
-def _note_rollbacks(result: RunResult, piece: WorkPiece, inputs: Offsets) -> None:
+def _note_rollbacks(
+    result: RunResult, piece: WorkPiece, inputs: Offsets, is_stateful: bool
+) -> None:
     """Record a gap for each small device whose restored image has a state that is older than input
-    which the stage already had."""
+    which the stage already had. The first step of a chain does so for all."""
     had: Offsets = {}
     for item in piece.items:
         name = supplier_of(item)
         if isinstance(item, Chunk) and (seq := resumes_at(item.batch)) is not None:
             stream, count = had.get(name) or inputs.get(name, NOWHERE)
-            if stream < item.upto[0] and seq < count:
+            if stream < item.upto[0] and seq < count and (is_stateful or is_of_chain(item.batch)):
                 result.note_gap(Cause.STATE_LOST, name, [seq, count - 1])
         had[name] = item.upto
 

@@ -5,6 +5,7 @@ Events that are too late, have no time or are tombstones are taken out first.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -17,14 +18,17 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import EventRefused
 from activebroker.core.streams import suffix_of
 from activebroker.core.wrong_clocks import SupplierClock
-from activebroker.events import Batch
+from activebroker.events import Batch, Event, build_batch
 from activebroker.events.json_fields import json_fields
 from activebroker.events.json_masks import is_worth_masks, json_paths
 from activebroker.events.paths import has_json_columns, path_of
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.operator import DivisibleEvaluation, Owns
 from activebroker.filters.event_time.ordered import Ordered, Verdicts
+from activebroker.filters.event_time.progress import progress
 from activebroker.filters.event_time.timescale import Time, Times, values_of
+from activebroker.filters.source.panes import PANE, STATE, TIME
+from activebroker.filters.source.values import NotData
 from activebroker.runners.aligned.absent_fields import AbsentFields
 from activebroker.runners.aligned.aligner import Released
 from activebroker.runners.aligned.evaluator import Evaluator, inputs_of, operator_of
@@ -35,6 +39,7 @@ from activebroker.runners.aligned.unequal_keys import UnequalKeys
 from activebroker.runners.aligned.waiting import LATE, TIMELESS, WaitingRun
 from activebroker.runners.failures.late_events import Describe, LateEvents, why_late
 from activebroker.runners.fast_paths import sketch_of
+from activebroker.runners.loans import RESUMES, is_results, lose_row, own_rows
 from activebroker.runners.migration import Migration
 from activebroker.runners.results import RunResult
 from activebroker.runners.runner import FilterRunner, KeyShare
@@ -86,6 +91,45 @@ class OperatorRunner(AlignedRunner):
 
     def consumer(self, lane: str) -> Consumer:
         return EvaluationConsumer(self, lane or self._name)
+
+    def lent_time(self, supplier: str) -> dict[str, str]:
+        newest = self._lanes[supplier].aligner.merge.newest if supplier in self._lanes else None
+        return {} if newest is None else {STATE: json.dumps([[TIME, newest]])}
+
+    def _admit(self, item: Batch | str, name: str, stream: int, result: RunResult) -> None:
+        if isinstance(item, str) or not is_results(item):
+            super()._admit(item, name, stream, result)
+            return
+        result.given = [each for each in result.given if each is not item]
+        for event in own_rows(item, result):
+            row = event.content
+            try:
+                state = json.loads(row.state or "{}").get(STATE)
+                for text in filter(None, (row.output.lstrip(RESUMES), state)):
+                    if (items := json.loads(text)) is None:  # see `LEFT_OUT` in `device/loans.py`
+                        raise NotData("output that is too large for the port or a proxy")
+                    for kind, *parts in items:
+                        if (batch := self._from_device(event, name, kind, parts)) is not None:
+                            result.given += [batch] * (kind != TIME)
+                            super()._admit(batch, name, stream, result)
+            except Exception as error:  # noqa: BLE001 - a device may send anything
+                lose_row(self, event, error, result)
+
+    def _from_device(self, row: Event, name: str, kind: str, parts: list[Any]) -> Batch | None:
+        """Take an item of `filters/source/panes.py`, or return the batch that it stands for."""
+        if kind == TIME:
+            scale = self.timing.scale
+            if type(parts[0]) is not type(scale.first) or scale.number(parts[0]) is None:
+                raise NotData("a value that is no time")
+            return progress(row.supplier, row.seq, row.time, parts[0])
+        if kind == PANE:
+            lane: Any = self._lane(name)
+            if parts[2]:
+                lane.consumer._evaluator.evaluation.from_device.add(*parts, lane.aligner.latest)
+            return None
+        (seq, time, values), type_ = parts, self.payload.input
+        content = type_.check(values, self._channel)
+        return build_batch(type_, [Event(content, type_.name, row.supplier, seq, time)])
 
     def close(self) -> None:
         for lane in self._lanes.values():

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
+from activebroker.core.ticks import TICKS, ticks_in
 from activebroker.events.paths import FieldPath
-from activebroker.filters.event_time.shifts import TICKS, ticks_in
 from activebroker.filters.event_time.timescale import LAST_YEAR, TimeScale
 from activebroker.spark.dataframe.frame import column, micros, quoted, schema_of, spark_type
 from activebroker.spark.pipeline.buckets import PACKED, by_bucket, merged

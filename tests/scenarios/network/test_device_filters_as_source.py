@@ -192,7 +192,7 @@ def test_only_results_leave_a_device_that_runs_the_filter(fleet_of):
     total, device = running(fleet := fleet_of())
     settle(fleet, device, *[9] * 30)
     assert (got(total), device.sent_bytes) == ([108, 207], 0)
-    assert "1 of them run it" in explained(fleet.derived("total"))
+    assert "1 of them run it" in explained(fleet.directory.context, fleet.derived("total"))
     fleet.finish()
     assert got(total) == [108, 207, -270] and not fleet.gaps()
 
@@ -265,7 +265,9 @@ def test_the_broker_gets_the_event_on_which_the_filter_raises(fleet_of):
     inverse, device = running(fleet := fleet_of(), Inverse)
     settle(fleet, device, 1, 0, 2)
     assert contents(inverse) == [{"count": 1, "inverse": 12}, {"count": 3, "inverse": 6}]
-    assert not held(device) and "at event 1, ZeroDivisionError" in explained(fleet.derived("total"))
+    assert not held(device) and "at event 1, ZeroDivisionError" in explained(
+        fleet.directory.context, fleet.derived("total")
+    )
     fleet.net.run_for(30)
     settle(fleet, device, 3)
     assert held(device) and contents(inverse)[-1] == {"count": 4, "inverse": 4}
@@ -421,7 +423,9 @@ def test_a_state_that_a_migration_fails_on_waits_for_the_next_upgrade(fleet_of):
     device.publish(2)
     fleet.net.run_for(60)
     assert "KeyError: 'totl'" in device.uplink.waits_for
-    assert "KeyError: 'totl'" in explained(fleet.derived("total")) and not got(total)
+    assert "KeyError: 'totl'" in explained(
+        fleet.directory.context, fleet.derived("total")
+    ) and not got(total)
     upgrade(fleet, Tenfold, lambda state: {"total": state["total"] + 1})
     settle(fleet, device)
     assert (got(total), fleet.gaps()) == ([111], [])
@@ -459,11 +463,13 @@ def test_a_device_that_cannot_load_a_filter_says_so(fleet_of, monkeypatch):
     def fail(*_):
         raise ModuleNotFoundError("No module named 'audioop'")
 
-    monkeypatch.setattr("activebroker.filters.source.runner.SourceRunner", fail)
+    monkeypatch.setattr("activebroker.filters.source.chain.SourceRunner", fail)
     fleet = fleet_of()
     total, device = fleet.step("total", Total, "supplier"), fleet.add("a")
     fleet.net.run_for(5)
     settle(fleet, device, 100)
     assert (got(total), held(device)) == ([100], [])
-    assert "No module named 'audioop'" in (why := explained(fleet.derived("total")))
+    assert "No module named 'audioop'" in (
+        why := explained(fleet.directory.context, fleet.derived("total"))
+    )
     assert "of them run it" not in why

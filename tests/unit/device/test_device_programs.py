@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 import activebroker as ab
 from activebroker.events import Event, TypeRegistry, build_batch, describe, type_of
-from activebroker.filters.source.runner import SourceRunner
 from activebroker.filters.source.values import NotData, Reader, Writer
 from activebroker.runners.loans import RESULTS, DeviceResult, lend
 from activebroker.shipping.payload import load
@@ -166,7 +165,7 @@ def test_a_filter_continues_from_a_broker_to_a_device_and_back(filter):
     made = events_of(runner.run(batches[:10]))
     loan = lend(runner, derived.payload, derived.envelope, "a")
     assert not loan.refusal
-    source, rows = SourceRunner(loan.program, "a", loan.states), []
+    source, rows = ChainRunner(loan.program, "a", loan.states), []
     for seq in range(10, 20):
         text = json.dumps({"celsius": seq, "site": readings[seq].site, "extra": []})
         rows.append((seq, source.output(source.run(seq, seq, text)), ""))
@@ -246,7 +245,7 @@ class Encloses(ab.FIFOFilter):
 
 @pytest.mark.parametrize("filter", [is_new, Locks, Encloses])
 def test_a_device_commits_no_state_that_it_could_not_hand_back(filter):
-    runner = SourceRunner(Derived(filter).envelope.findings.program, "a", {})
+    runner = ChainRunner(Derived(filter).envelope.findings.program, "a", {})
     runner.run(0, 0, '{"n": 1}')
     with pytest.raises(NotData):
         runner.take_changes()
@@ -285,7 +284,7 @@ def test_a_filter_is_a_program_without_the_class_of_its_events():
     runner = derived.runner()
     runner.run([derived.batch(0, described(celsius=1.0, site=None))])
     loan = lend(runner, derived.payload, derived.envelope, "a")
-    source = SourceRunner(loan.program, "a", loan.states)
+    source = ChainRunner(loan.program, "a", loan.states)
     output = source.output(source.run(1, 1, '{"celsius": 2, "site": "oslo"}'))
     made = runner.run([results((1, output, ""))])
     assert events_of(made) == [(1, "Reading(celsius=2.0, site='oslo')")]

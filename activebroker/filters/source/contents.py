@@ -1,0 +1,77 @@
+"""Converts between JSON and the contents of events at a small device, as a broker would."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from activebroker.filters.source.values import SCALARS, NotData, attributes_of
+
+Fields = Mapping[str, list[str]] | None  # the names of the classes of each; None for `Json`
+
+
+def values_in(text: str, fields: Fields) -> Any:
+    """Return an event's values by field. Raises NotData unless a port takes them as they are."""
+    values = json.loads(text)
+    if values is None:
+        raise NotData("an event that was damaged in the spool")
+    if fields is None:
+        return values
+    if fields.keys() < values.keys():  # the port ignores other keys too
+        values = {name: values[name] for name in fields}
+    if not _are_plain(values := _with_floats(values, fields), fields):
+        raise NotData("an event that the port has to convert or refuse")
+    return values
+
+
+def fits(content: Any, cls: type | None, fields: Fields) -> bool:
+    """Whether a channel is sure to take a content."""
+    if fields is None:
+        return type(content) is dict and _is_json(content)
+    if type(content) is not cls and not (type(content) is dict and content.keys() == fields.keys()):
+        return False
+    return _are_plain(_with_floats(_values_of(content), fields), fields)
+
+
+def text_of(content: Any) -> str:
+    """Return a content that `fits` as JSON, for the next step. Raises NotData."""
+    try:
+        return json.dumps(_values_of(content))
+    except TypeError:
+        raise NotData("a time or a decimal that the broker has to convert") from None
+
+
+def _values_of(content: Any) -> dict[str, Any]:
+    return content if type(content) is dict else attributes_of(content)
+
+
+def _with_floats(values: Mapping[str, Any], fields: Mapping[str, list[str]]) -> dict[str, Any]:
+    return {
+        name: float(v)
+        if type(v) is int and "float" in fields.get(name, ()) and float(v) == v
+        else v
+        for name, v in values.items()
+    }
+
+
+def _are_plain(values: Mapping[str, Any], fields: Mapping[str, list[str]]) -> bool:
+    return all(
+        type(value).__name__ in fields.get(name, ()) and (type(value) is float or _is_json(value))
+        for name, value in values.items()
+    )
+
+
+def _is_json(value: Any) -> bool:
+    """Whether every channel of `Json` takes a value, as it is or converted."""
+    if (cls := type(value)) is dict:
+        return all(type(key) is str and _is_json(key) and _is_json(v) for key, v in value.items())
+    if cls is list or cls is tuple:
+        return all(map(_is_json, value))
+    if cls is int:
+        return bool(-(2**63) <= value < 2**63)
+    if cls is float:
+        return bool(value - value == 0)
+    if cls is str:
+        return bool(value.isascii() or value.encode(errors="ignore").decode() == value)
+    return cls in SCALARS or cls.__module__ in ("datetime", "decimal")
