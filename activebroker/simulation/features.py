@@ -99,7 +99,7 @@ class Feature(StrEnum):
     SINK_SHARDS = auto()
     SHARDS = auto()  # of a keyed filter or window at the end of the chain
     SMALL_DEVICE = auto()  # suppliers that send through an HTTP port
-    DEVICE_FILTERS = auto()  # they run the first filter, offload it and take it back
+    DEVICE_FILTERS = auto()  # they run the first steps, offload them and take them back
     EMPTY_DISK = auto()  # a broker returns with one, while the others are down, slow or up
     ROTATION = auto()  # a load balancer sends a small device's uploads to one port after the other
     CLONED_DEVICE = auto()  # a second small device runs on a copy of the first one's disk

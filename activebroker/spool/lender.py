@@ -128,5 +128,7 @@ class Lender:
     def _report(self, upload: Upload, returned: tuple[str, ...] = ()) -> Steps[Review]:
         held = {each.id: each.version for each in upload.held if each.id not in returned}
         chains = {each.id: each.steps for each in upload.held if each.steps and each.id in held}
-        about = self._type.fingerprint, held, upload.declined, returned, chains, upload.format
-        return self._ask(ReviewLoans(*self._names, *about))
+        (channel, name), type = self._names, self._type.fingerprint
+        return self._ask(
+            ReviewLoans(channel, name, type, held, upload.declined, returned, chains, upload.format)
+        )

@@ -88,10 +88,10 @@ class DevicePanes:
         return key_of(fields, given), dict(zip(columns, pairs, strict=True))
 
     def _body(self, rows: Sequence[Row]) -> list[Array]:
-        body, gaps = [objects((key for key, _ in rows), len(rows))], {}
+        body, gaps = [objects((key for key, _ in rows), len(rows))], dict[str, list[bool]]()
         for name, _, reducer, _ in self._binding.parts:
             if name in gaps:
-                states = [(lacks,) for lacks in gaps[name]]
+                states: list[Sequence[Any]] = [(lacks,) for lacks in gaps[name]]
             else:  # an aggregate that an upgrade has added is not in the rows of earlier versions
                 pairs = [own.get(self._columns[name]) for _, own in rows]
                 gaps[gap_of(name)] = [each is None for each in pairs]

@@ -20,6 +20,7 @@ KEY = b"k" * 32
 EVENTS = 60
 # Runs at a device. For each event it gives the output; it stops where the filter is handed back.
 AT_DEVICE = """
+import json
 from activebroker.filters.source.runner import SourceRunner
 from activebroker.filters.source.values import attributes_of
 
@@ -28,7 +29,7 @@ def run(program, texts):
     try:
         for seq, text in enumerate(texts):
             if seq % 20 == 0:  # as after a restart
-                runner = SourceRunner(program, "a", states)
+                runner = SourceRunner(json.loads(program), "a", states)
             events = runner.run(seq, seq, text)
             plain = lambda e: e if type(e) is dict else attributes_of(e)
             output = [[e.seq, plain(e.content)] for e in events]

@@ -160,12 +160,11 @@ def recall(context: DirectoryContext, steps: Iterable[Derived]) -> str | None:
 
 
 def recall_above(context: DirectoryContext, name: str) -> str | None:
-    """`recall` the steps whose output passes by a channel's input, for a switch to that channel."""
+    """`recall` the steps that branch off the way to a channel, for a switch to that channel."""
     way = lineage(context.graph.channels[name]) if name in context.graph.channels else []
     above = (each for each in way if isinstance(each, Derived))
-    return recall(
-        context, [e for step in above for e in context.graph.children(step) if e not in way]
-    )
+    children = (child for step in above for child in context.graph.children(step))
+    return recall(context, [each for each in children if each not in way])
 
 
 def try_state(context: DirectoryContext, body: TryState) -> Change[str]:

@@ -47,12 +47,8 @@ def _values_of(content: Any) -> dict[str, Any]:
 
 
 def _with_floats(values: Mapping[str, Any], fields: Mapping[str, list[str]]) -> dict[str, Any]:
-    return {
-        name: float(v)
-        if type(v) is int and "float" in fields.get(name, ()) and float(v) == v
-        else v
-        for name, v in values.items()
-    }
+    whole = (n for n, v in values.items() if type(v) is int and "float" in fields.get(n, ()))
+    return {**values, **{n: float(values[n]) for n in whole if float(values[n]) == values[n]}}
 
 
 def _are_plain(values: Mapping[str, Any], fields: Mapping[str, list[str]]) -> bool:

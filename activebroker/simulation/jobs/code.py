@@ -252,6 +252,8 @@ def _filter(code: Code, version: int) -> Any:
 
 
 def _function(code: Code, version: int, table: Any) -> Any:
+    if code.kind == "lent_map":
+        return Map(lent_filters.marker(version, code.failure), output=Json)
     how = code.failure, table, code.reads == "keys", code.awaits, code.varies
     function = functions.function_of(code.kind, version, *how)
     output: Any = Json if code.json else filters.Reading

@@ -109,21 +109,23 @@ class _Draw:
         self._add(0.15, pick(("pause", "isolate", "leave")), PORT, 0.5, 2.0, LONG)
 
     def device_filters(self) -> None:
-        """The chain begins with a filter that they can run. Half of the changes are of that one."""
+        """The chain begins with steps that they can run. Half of the changes are of those."""
         rng, pick, job, turn = self._rng, self._rng.choice, self.job, self._turn
         first, *others = job.devices
         devices = [replace(first, runs_filters=True)]
         devices += (replace(each, runs_filters=pick((False, True, True))) for each in others)
         self.job = replace(job, devices=tuple(devices))
         fails = self._has(F.DEAD_LETTERS) and not job.kills and pick((False, True))
-        link = Link(pick(LENT), rng.randrange(64), at_supplier=True, fails=fails)
+        kinds = rng.sample(LENT, pick((1, 2, 3)))
+        failing = pick(kinds) if fails else ""
+        links = [Link(e, rng.randrange(64), at_supplier=True, fails=e == failing) for e in kinds]
         hooks = [Property.INTERCEPTS] * job.has("hooks")
-        if job.readers or not all(combine(*hooks, each) for each in link.properties):
+        if job.readers or not all(combine(*hooks, e) for link in links for e in link.properties):
             return
-        self.job = replace(self.job, links=(link, *job.links))
+        self.job = replace(self.job, links=(*links, *job.links))
         for number, step in enumerate(self.steps):
             if step.do in ("upgrade", "reconfigure", "move") and pick((False, True)):
-                self.steps[number] = replace(step, object=0)
+                self.steps[number] = replace(step, object=rng.randrange(len(links)))
         times = [each.at for each in self.faults] + [pick(self.steps).at, pick(self.steps).at]
         for _ in range(pick((0, 1, 1, 2, 3))):
             at, numbers = pick(times) + turn * rng.random(), rng.sample(range(64), 3)

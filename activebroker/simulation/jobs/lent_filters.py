@@ -2,9 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 from activebroker.events import Event
 from activebroker.filters import KeyedFilter
-from activebroker.simulation.jobs.filters import POISON, UNWANTED, Gated
+from activebroker.simulation.jobs.filters import POISON, UNWANTED, Gated, first_gate
+
+
+def marker(version: int, failure: type[Exception] | None) -> Callable[[Any], Any]:
+    """The function of a map."""
+    first = first_gate("lent_map")
+
+    def marked(row: Any) -> Any:
+        if failure is not None and version == 0 and row["gate"] == first + POISON:
+            raise failure("planted")
+        if first + version < row["gate"] <= first + UNWANTED:
+            return None
+        return row | {"marks": f"{row['marks']} lent_map|{row['trace']}|{version}|0"}
+
+    return marked
 
 
 class Lendable(Gated):

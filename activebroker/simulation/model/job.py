@@ -35,8 +35,9 @@ Kind = Literal[
     "upper",  # these two are in step, so they ask only for what their subscribers want
     "lower",
     "union",
-    "lent",  # small devices can run these two
+    "lent",  # small devices can run these three
     "lent_by_key",
+    "lent_map",
 ]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 JOINS = "join", "keyed_join", "interval_join", "union"
@@ -44,9 +45,9 @@ WINDOWS = "window", "session"
 OPERATORS = *WINDOWS, "pattern", "interval_join"  # their results are a stream of their own
 ALIGNED = *OPERATORS, "aligned", "keyed_join"
 SHARED = *ALIGNED, "arrival", "join"
-FUNCTIONS = "map", "flat_map", "model"
+FUNCTIONS = "map", "flat_map", "model", "lent_map"
 IN_STEP: tuple[Kind, ...] = "upper", "lower"
-LENT: tuple[Kind, ...] = "lent", "lent_by_key"
+LENT: tuple[Kind, ...] = "lent", "lent_by_key", "lent_map"
 STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact"
 REPEATABLE: tuple[Kind, ...] = *IN_STEP, "map"  # these may run beside readers
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`

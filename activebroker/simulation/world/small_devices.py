@@ -208,6 +208,7 @@ class SmallDevice:
         upload = self._upload = self.uplink.upload(world.env.now)
         if self.is_released:
             upload.head.pop("running", None)
+            upload.head.pop("format", None)
         self._uploads += 1
         if self.rotates and not self._uploads % self.rotates:
             self._rotate()
@@ -218,6 +219,7 @@ class SmallDevice:
             world.counts["states from small devices"] += "state" in held
             coverage.hit("a small device sends results", held.get("results"))
             coverage.hit("a small device hands a state back", "state" in held)
+            world.counts["results of chains"] += len(held.get("results", ())) * ("steps" in held)
         if (host := self._hosts[self.ports.current]) not in self.slots:
             self.slots[host] = Slot(world, host, self)
         slot, answered = self.slots[host], partial(self._answered, upload)

@@ -19,7 +19,7 @@ from activebroker.shipping.upgrades.next_version import pack_successor
 from activebroker.simulation.model.filters import KEY, payload_of
 from activebroker.windows import Aggregate, Count, Hopping, Max, Sum, Tumbling
 
-HALF = "windows.partial"
+HALF = "windows.PartialAggregate"
 
 
 def doubled(reading):
@@ -144,7 +144,7 @@ def test_another_consumer_ends_the_chain_at_its_step(fleet):
 
 
 def test_a_step_continues_when_the_last_one_is_closed(fleet):
-    _, device = started(fleet, double=Map(doubled), total=Total, triple=Map(tripled))
+    started(fleet, double=Map(doubled), total=Total, triple=Map(tripled))
     fleet.settle(1, 2)
     got = fleet.subscribe("north", "total").intake
     fleet.close("triple")
@@ -266,7 +266,7 @@ def play(fleet):
     counts, sums, hop = Counter(), Counter(), getattr(shape, "hop", 10)
     for device in fleet.devices:
         total = 0
-        for event in (each for event in device.events for each in twice_if_high(event)):
+        for event in (each for own in device.events for each in twice_if_high(own)):
             total += event["level"]
             for start in range(event["at"] // hop * hop, event["at"] - 10, -hop):
                 counts[start], sums[start] = counts[start] + 1, sums[start] + total

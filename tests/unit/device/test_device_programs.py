@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 import activebroker as ab
 from activebroker.events import Event, TypeRegistry, build_batch, describe, type_of
+from activebroker.filters.source.chain import ChainRunner
 from activebroker.filters.source.values import NotData, Reader, Writer
 from activebroker.runners.loans import RESULTS, DeviceResult, lend
 from activebroker.shipping.payload import load
@@ -168,7 +169,7 @@ def test_a_filter_continues_from_a_broker_to_a_device_and_back(filter):
     source, rows = ChainRunner(loan.program, "a", loan.states), []
     for seq in range(10, 20):
         text = json.dumps({"celsius": seq, "site": readings[seq].site, "extra": []})
-        rows.append((seq, source.output(source.run(seq, seq, text)), ""))
+        rows.append((seq, source.run(seq, seq, text), ""))
     rows.append((20, "", json.dumps(loan.states | source.take_changes().states)))
     made += events_of(runner.run([results(*rows, version=loan.version), *batches[20:]]))
     assert made == expected and len(expected) > 4
@@ -204,7 +205,6 @@ class Dated:
         (with_numpy, None, "the module numpy"),
         (Timed, None, "event time"),
         (Everywhere, None, "all suppliers"),
-        (lambda reading: reading["celsius"] > 3, None, "Its predicate"),
         (lambda each: hash(each.at) % 2, Dated, "the field Dated.at"),
     ],
 )
@@ -285,6 +285,6 @@ def test_a_filter_is_a_program_without_the_class_of_its_events():
     runner.run([derived.batch(0, described(celsius=1.0, site=None))])
     loan = lend(runner, derived.payload, derived.envelope, "a")
     source = ChainRunner(loan.program, "a", loan.states)
-    output = source.output(source.run(1, 1, '{"celsius": 2, "site": "oslo"}'))
+    output = source.run(1, 1, '{"celsius": 2, "site": "oslo"}')
     made = runner.run([results((1, output, ""))])
     assert events_of(made) == [(1, "Reading(celsius=2.0, site='oslo')")]
