@@ -62,8 +62,8 @@ class Device:
         bytes of events, or its disk is full, `publish` waits. With `"drop_oldest"` the oldest
         events are dropped instead, and consumers get a gap.
     `run_filters`
-        Runs the source of filters that holders of the fabric's key have derived at `"supplier"`.
-        It needs verified TLS or loopback.
+        Runs the filters, maps and partial windows that holders of the fabric's key have derived at
+        `"supplier"`. It needs verified TLS or loopback.
     `ca`
         A PEM file with the authorities to trust in place of the system's, or an `ssl.SSLContext`.
         The file is read again when a broker's certificate is not trusted.

@@ -10,6 +10,7 @@ from activebroker.protocol.specs import Request
 
 MOST_LOANS = 16  # filters at one supplier of a device
 MOST_STEPS = 16  # of one chain
+CHAIN = "+"  # begins the version of a chain of several steps
 Id = Annotated[str, msgspec.Meta(max_length=40)]
 Versions = Annotated[dict[Id, Id], msgspec.Meta(max_length=MOST_LOANS)]  # by filter
 Ids = Annotated[tuple[Id, ...], msgspec.Meta(max_length=MOST_LOANS)]

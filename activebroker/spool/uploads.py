@@ -15,7 +15,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 from activebroker.core import decoding
 from activebroker.core.errors import Cause, InvalidOption, ProtocolError
 from activebroker.device.uplink import PROTOCOL, WAIT
-from activebroker.protocol.loans import MOST_LOANS, Id, Reason, Steps
+from activebroker.protocol.loans import CHAIN, MOST_LOANS, Id, Reason, Steps
 from activebroker.spool.trail import Trail, from_text
 
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
@@ -271,6 +271,11 @@ def upload_in(body: bytes) -> Upload:
     is_last = upload.end == upload.published and (upload.ends or upload.leaves)
     if not is_last and any(each.state for each in upload.held):
         raise InvalidOption("A filter's `state` needs end = published, and `ends` or `leaves`.")
+    if any(each.version.startswith(CHAIN) and not each.steps for each in upload.held):
+        raise InvalidOption(
+            "The spool holds a chain of steps, and the upload lacks its `steps`. Open the spool "
+            "with the client that has borrowed the chain, or with a later one."
+        )
     for held in (each for each in upload.held if each.state and each.steps):
         try:
             decoding.decode_json(held.state.encode(), type=dict[str, str])

@@ -37,6 +37,7 @@ from activebroker.filters.source.programs import (
 )
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.loans import (
+    CHAIN,
     MOST_LOANS,
     MOST_STEPS,
     BorrowFilter,
@@ -288,7 +289,8 @@ def _version(context: DirectoryContext, chain: Chain) -> str:
 
 def _joined(steps: list[tuple[str, str]]) -> str:
     """Return the version of a chain, from the ids and versions of its steps."""
-    return steps[0][1] if len(steps) == 1 else hashlib.sha256(encoded(steps)).hexdigest()[:12]
+    digest = hashlib.sha256(encoded(steps)).hexdigest()[:12]
+    return steps[0][1] if len(steps) == 1 else CHAIN + digest
 
 
 def _id(context: DirectoryContext, channel: Derived) -> str:

@@ -56,6 +56,7 @@ from activebroker.protocol.specs import Checkpoint
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.runners.columns.json_runs import coalesced
 from activebroker.runners.columns.transformer import Transformer
+from activebroker.runners.loans import is_results
 from activebroker.runners.results import Failure, RunResult
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.state.blocks import StateUsage
@@ -226,7 +227,7 @@ class Supervisor:
 
         The worker may be one that was chosen for new code.
         """
-        if not self._workers and self._is_data(self._envelope):
+        if not (self._workers or work.borrower) and self._is_data(self._envelope):
             return [StateViewed(work.stage, work.number, b"")]
         return self._insist(Job(work), self._seated or self._envelope).answers
 
@@ -302,6 +303,8 @@ class Supervisor:
 
     def _transformed(self, work: Work) -> WorkDone | None:
         if not (isinstance(work, RunStage) and work.items and self._is_data(self._envelope)):
+            return None
+        if any(not isinstance(each, str) and is_results(each) for each in work.items):
             return None
         self._transformer = self._transformer or self._seat.transformer(self._envelope)
         (transformer, most), result = self._transformer, RunResult()

@@ -236,17 +236,19 @@ def test_a_chain_stays_if_it_saves_bytes_or_is_not_automatic(fleet, is_automatic
     assert held(device) and not device.sent_bytes
 
 
-def play(fleet):
+@pytest.mark.parametrize("fleet", range(24), indirect=True)
+@pytest.mark.slow(sample=12, ci=2)
+def test_windows_equal_plain_python_through_kills_moves_and_lost_messages(fleet):
     draw, net = fleet.draw, fleet.net
     shape, lateness = draw.choice([Tumbling(10), Hopping(10, 5)]), draw.choice([0, 4])
     windows = window(shape, lateness=lateness, suppliers=["a", "b"])
     got = fleet.chain(twice=FlatMap(twice_if_high), total=Total, windows=windows)
     fleet.add("a", "b")
-    fleet.loss, deaths, ran = draw.choice([0.0, 0.1, 0.25]), 0, 0
+    net.run_until(lambda: all(HALF in held(each) for each in fleet.devices), 60)
+    fleet.loss, deaths = draw.choice([0.0, 0.1, 0.25]), 0
     for _ in range(draw.randrange(15, 40)):
         device, fate = draw.choice(fleet.devices), draw.random()
         device.publish(*(draw.randrange(14) for _ in range(draw.randrange(12))))
-        ran += HALF in held(device)
         if fate < 0.15:
             device.restart()
         elif fate < 0.22:
@@ -272,10 +274,3 @@ def play(fleet):
                 counts[start], sums[start] = counts[start] + 1, sums[start] + total
     expected = [(start, counts[start], sums[start]) for start in sorted(counts)]
     assert ([(e.start, e.n, e.sum) for e in contents(got)], fleet.gaps()) == (expected, [])
-    return ran
-
-
-@pytest.mark.parametrize("fleet", range(24), indirect=True)
-@pytest.mark.slow(sample=12, ci=True)
-def test_windows_equal_plain_python_through_kills_moves_and_lost_messages(fleet):
-    assert play(fleet)

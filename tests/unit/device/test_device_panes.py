@@ -52,16 +52,18 @@ class Halves:
     def _runner(self, step):
         return OperatorRunner(step.payload, step.envelope, "c")
 
-    def _run(self, runner, items):
+    def _run(self, runner, items, above=()):
         spans = tuple(("a", (1, 0)) for _ in items)
-        result = runner.run(items, RunContext(facts=Facts(stream=1, decides=True), spans=spans))
+        result = runner.run(
+            items, RunContext(facts=Facts(stream=1, decides=True, above=above), spans=spans)
+        )
         self.letters += [each.seq for each in (*result.failures, *result.late_samples)]
         self.gaps |= result.gaps
-        return result.batches
+        return result
 
     def take(self, item):
-        if panes := self._run(self.half, [item]):
-            self._note(self._run(self.merger, panes))
+        panes = self._run(self.half, [item])
+        self._note(self._run(self.merger, panes.batches, panes.standing.output).batches)
 
     def _note(self, batches):
         self.results += [vars(each) for batch in batches for each in batch.contents()]

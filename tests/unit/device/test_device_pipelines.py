@@ -48,6 +48,10 @@ def plant(at):
     return plant
 
 
+def at_devices(hub):
+    return {each["name"]: each.get("at_devices", 0) for each in hub.status()["channels"]}
+
+
 def uploaded(device_at, at, monkeypatch):
     """Return the windows of ten minutes, and the bytes of the device's uploads."""
     with served() as hub:
@@ -65,8 +69,7 @@ def uploaded(device_at, at, monkeypatch):
         monkeypatch.setattr(connection, "post", counted)
         pump.publish_batch({"at": n // 10, "fahrenheit": n % 90} for n in range(6001))
         windows = [each.content for each in islice(got, 10)]
-        counts = {each["name"]: each.get("at_devices", 0) for each in hub.status()["channels"]}
-        assert counts["celsius"] == len(pump.filters) / 2 == (at == "supplier")
+        assert at_devices(hub)["celsius"] == len(pump.filters) / 2 == (at == "supplier")
         device.close()
     return [(each.start, each.n, each.mean, each.top) for each in windows], sum(sizes)
 
@@ -76,7 +79,6 @@ def test_a_map_and_a_window_at_the_device_send_a_twentieth(device_at, monkeypatc
     (lent, few), (plain, many) = (
         uploaded(device_at, e, monkeypatch) for e in ("supplier", "atlanta")
     )
-    print(few, many)
     assert lent == plain and 20 * few < many
 
 
@@ -139,6 +141,7 @@ def test_each_event_meets_the_steps_of_one_revision(hub, device_at):
     assert {each["marks"] for each in seen} == {"az", "bz", "cy", "dmx"}
 
 
+@pytest.mark.slow(ci=True)
 def test_a_revision_of_several_steps_waits_for_an_idle_device(hub, device_at):
     hub.apply(line())
     got = hub.channel("last").subscribe(timeout=60)
@@ -153,6 +156,7 @@ def test_a_revision_of_several_steps_waits_for_an_idle_device(hub, device_at):
     assert next(iter(got)).content == {"marks": "by", "count": 2}
 
 
+@pytest.mark.slow(ci=True)
 def test_a_switch_to_a_step_within_a_chain_misses_no_result(hub, device_at):
     hub.apply(line())
     hub.channel("last").subscribe()
@@ -160,7 +164,7 @@ def test_a_switch_to_a_step_within_a_chain_misses_no_result(hub, device_at):
     pump = device_at(hub.url, run_filters=True, heartbeat=1).supplier("readings")
     pump.offload(to="supplier")
     got.switch(hub.channel("first"))
-    assert "numbered" not in pump.filters
+    assert at_devices(hub)["numbered"] == 0
     pump.publish({"marks": ""})
     assert next(iter(got)).content == {"marks": "a"}
 
@@ -173,13 +177,11 @@ def slow(reading):
 
 @pytest.mark.slow(ci=True)
 def test_a_device_that_is_too_slow_hands_an_automatic_chain_back(hub, device_at, monkeypatch):
-    monkeypatch.setattr("activebroker.directory.topology.derivation.Placement.is_automatic", AUTO)
+    always = property(lambda self: True, lambda self, value: None)
+    monkeypatch.setattr("activebroker.directory.topology.derivation.Placement.is_automatic", always)
     got = hub.channel("readings", ab.Json).map(slow).subscribe(timeout=60)
     busy, idle = (device_at(hub.url, name=e, run_filters=True).supplier("readings") for e in "ab")
     until(lambda: busy.filters and idle.filters, "the map is at the devices")
     busy.publish_batch({"n": n} for n in range(10_000))  # 200 s at the device
     assert [each.content["n"] for each in islice(got, 10_000)] == [*range(10_000)]
     assert idle.filters and not busy.filters
-
-
-AUTO = property(lambda self: True, lambda self, value: None)

@@ -17,6 +17,7 @@ import activebroker as ab
 from activebroker.core import errors
 from activebroker.device.spool import Spool, State
 from activebroker.device.uplink import Uplink
+from activebroker.filters.source.chain import ChainRunner
 from activebroker.spool.uploads import Receipt, upload_in
 
 STORED = Path(__file__).with_name("stored")
@@ -24,7 +25,8 @@ STORED = Path(__file__).with_name("stored")
 
 def released(upload):
     """An upload without what later releases have added, which their ports may ignore."""
-    return {name: value for name, value in json.loads(upload.body).items() if name != "running"}
+    found = json.loads(upload.body).items()
+    return {name: value for name, value in found if name not in ("running", "format")}
 
 
 def test_a_spool_of_format_1_makes_the_uploads_of_protocol_1(tmp_path):
@@ -56,6 +58,22 @@ def test_a_spool_of_format_2_continues_its_filter_and_hands_it_back(tmp_path):
             receipt = msgspec.convert(step["receipt"], Receipt)
             uplink.answered(upload, json.loads(msgspec.json.encode(receipt)), 0.0)
         assert uplink.is_finished
+
+
+def test_a_stored_chain_continues_its_pane():
+    """A map doubles `level`, and a window of 10 counts and sums it. The pane has 2 and 4 so far."""
+    stored = json.loads((STORED / "chain_2.json").read_text("utf-8"))
+    runner = ChainRunner(stored["program"], "pump-7", stored["states"])
+    assert not runner.run(3, 0, '{"at": 9, "level": 3}')
+    pane, *_ = json.loads(runner.run(4, 0, '{"at": 10, "level": 0}'))
+    assert pane == ["pane", 0, ["a0_0", "a1_0"], [[[], 3, 0, 3, 12]]]
+
+
+def test_a_client_that_does_not_know_chains_cannot_pass_one_for_a_filter():
+    upload = {"protocol": 1, "spool": "4ac12dcd", "stream": 1, "acknowledged": 0, "first": 0}
+    upload |= {"end": 0, "published": 0, "filters": [{"id": "a", "version": "+0123"}]}
+    with pytest.raises(errors.InvalidOption, match="lacks its `steps`"):
+        upload_in(json.dumps(upload).encode())
 
 
 def test_a_spool_is_refused_with_the_cause(tmp_path):
