@@ -80,6 +80,16 @@ class Endpoints(Generic[T]):
         With `offload="auto"`, a supplier whose CPU or link cannot keep up hands its filters and its
         fan-out to a broker, and takes them back when it publishes less. The predicates stay.
 
+        A name opens in another process once the results of its last process have arrived. After
+        10 s, or 50 s with data directories, the call raises DeadlineExceeded.
+
+        On a broker, the call returns when each filter below that has a watermark has a checkpoint
+        that counts the new supplier, so that a recovery makes none of its events late. It waits
+        about 3 s at most for a running filter, and 30 s for one that recovers. Sources, suppliers
+        with a spool and those of an embedded fabric do not wait. A supplier that opens, or stops
+        being idle, during a recovery holds the watermark only afterwards, unless `suppliers=` names
+        it.
+
         Raises NameTaken, Closed, InvalidOption, or, on a derived channel, InvalidFilter.
         """
         if offload not in (None, "auto"):
@@ -160,6 +170,25 @@ class Endpoints(Generic[T]):
         With a list of brokers or a `RayPlace`, its partitions or files are divided among these;
         see docs/guide/scaling.md.
 
+        Names and options:
+        - docs/reference/connectors.md lists the options. Repeating the call updates them. The
+          default `name` is made of the channel, the URL and the place.
+        - `${NAME}` is an environment variable where the connector runs. It may be a server's whole
+          URL. Only a webhook takes one in a path, or inside a dict or list.
+
+        While it runs:
+        - Each partition is a supplier, `SOURCE/PARTITION`. With `keep`, filters keep their state
+          when the source ends, and `on_end` does not run.
+        - Without a data directory, the source and its positions end with the fabric. After you
+          change a broker's minor version of Python, add its sources again.
+        - On its channel, a filter at `"supplier"` runs at one place, and has checkpoints.
+        - You can deploy a job again downstream of it. If a source with stored positions loses its
+          last sink or log and becomes idle, new filters alone do not wake it. It continues with the
+          next sink, log, table or subscription, with `add_source` or `resume()`, or 30 s after the
+          first new filter.
+        - `balance` and `split` never move a connector, and some connectors cannot move at all; see
+          docs/reference/combinations.md.
+
         Raises InvalidOption, UnknownPlace, NameTaken, Closed, and ConnectorFailed if it cannot
         begin. A server that is away is retried, and shown in its `status`.
         """
@@ -180,6 +209,20 @@ class Endpoints(Generic[T]):
         `sink` is a path, a URL, or an `activebroker.io.Sink`. While it is slow or away, suppliers
         wait. At several places, each writes the events of some of the sink's keys, or else of some
         suppliers. The other arguments and the errors are those of `add_source`.
+
+        A source's position never passes events that a sink has yet to write, even while the sink or
+        the fabric closes. If a sink is discarded or lost and was the only consumer, the source
+        returns to its committed positions and waits for a new subscriber. With other consumers the
+        source continues, and `sink.gaps()` reports what the sink lacks. A filter that stays
+        upstream of a discarded sink does not repeat its output, so the filter's channel keeps a
+        gap.
+
+        With `Fabric(data=...)`, a sink stays open for the next run, so derive its channel with
+        `keep=True`. A folder gets its files when the fabric closes, but a single Parquet file or
+        object only at `sink.close()`.
+
+        If a program with a sink dies, its suppliers wait 10 s, and the output stays incomplete.
+        `channel.gaps()` reports that.
         """
         return add_sink(self._membership, self.name, self.type, sink, at, name, options)
 
@@ -204,6 +247,14 @@ class Endpoints(Generic[T]):
         sequence numbers of a batch begin at `(number + 1) << 32`. Its stream ends with it, so a
         filter that is not `shared` begins the next with a new instance; with `keep`, it continues
         with its state.
+
+        The call also waits until the batch has arrived at the channel's own subscriptions. A filter
+        processes a batch in one piece, so a large batch delays moves and checkpoints. Without a
+        data directory or a log, repeat all batches after a restart to rebuild the state.
+
+        Below a filter at "supplier", the batch may arrive twice, with the gap `state_lost`: if the
+        publishing process loses the fabric, or if another process repeats the batch and the filter
+        there makes other results.
 
         Raises InvalidName, EventRefused, NameTaken, InvalidOption on a channel with causal order,
         and as `positions` and `Supplier.flush` do; after an error, it is safe to call this again.

@@ -2,25 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from activebroker.core.streams import suffix_of
-from activebroker.matching import COUNTED, Chunk, split
+from activebroker.matching import Chunk
+from activebroker.matching.offset_kinds import COUNTS
+from activebroker.node.flows.in_flow import Counted, InFlow
 from activebroker.protocol.ended_streams import Streams
-from activebroker.protocol.flows import StreamEnded, Vouch
 from activebroker.protocol.numbered import is_numbered
 from activebroker.protocol.specs import NOWHERE, Offset, Offsets
-
-Counted = Chunk | StreamEnded  # the items that have offsets
-
-
-class FlowTerms(Protocol):
-    """What a flow has said about its offsets; see `InFlow`."""
-
-    supplier: str | None
-    recovers: bool
-    by_seq: bool
-    vouch: Vouch | None
 
 
 class Overlaps:
@@ -48,7 +36,7 @@ class Overlaps:
         self._batches = {name: at for name, at in offsets.items() if is_numbered(at)}
         self._unsaved.update(self._batches)
 
-    def split(self, flow: FlowTerms, item: Counted) -> tuple[Counted | None, Counted | None]:
+    def split(self, flow: InFlow, item: Counted) -> tuple[Counted | None, Counted | None]:
         """Return the repeated part and the new part of an item; None for an empty part."""
         name, upto = supplier_of(item), item.upto
         if is_numbered(upto) and self._has_batch(flow, name, upto):
@@ -60,10 +48,11 @@ class Overlaps:
         if upto <= had:
             return item, None
         # A log may have several rows with one offset, and does not say so.
-        has_offsets = flow.by_seq or flow.vouch is not None
-        if not (isinstance(item, Chunk) and has_offsets and had > first_offset(item, flow.by_seq)):
+        kind = flow.offset_kind
+        has_offsets = kind.by_seq or flow.vouch is not None
+        if not (isinstance(item, Chunk) and has_offsets and had > kind.before(item)):
             return None, item
-        known, new = split(item, had, flow.by_seq and not suffix_of(name))
+        known, new = (COUNTS if suffix_of(name) else kind).split(item, had)
         if new is None and flow.recovers:  # a relay awaits the acknowledgement of this offset
             self.receive(name, max(upto, self._received[name]))
         return known, new
@@ -73,14 +62,14 @@ class Overlaps:
             if self._displaced[name][0] <= streams[name]:
                 del self._displaced[name]
 
-    def _has_batch(self, flow: FlowTerms, name: str, upto: Offset) -> bool:
+    def _has_batch(self, flow: InFlow, name: str, upto: Offset) -> bool:
         """Whether an item of a numbered batch has already come with an earlier attempt.
 
         An upstream log or recoverable filter drops such repeats itself, except those of batches
         from before the filter left its supplier.
         """
         had = self._received.get(name) or self._batches.get(name, NOWHERE)
-        may_repeat = flow.supplier is not None or not flow.recovers
+        may_repeat = not flow.is_checked
         if (may_repeat or name in self._unsaved) and is_numbered(had) and upto <= had:
             self._received[name] = had  # also if it came to the node before: this one acknowledges
             return True
@@ -89,13 +78,6 @@ class Overlaps:
         else:
             self._unsaved.discard(name)
         return False
-
-
-def first_offset(chunk: Chunk, by_seq: bool) -> Offset:
-    """The offset before a chunk's first row. Counts are not sent with the rows, so for a selection
-    of counted rows it is the highest that this can be."""
-    (stream, upto), batch = chunk.upto, chunk.batch
-    return stream, batch.first_seq if by_seq and upto < COUNTED else upto - batch.num_rows
 
 
 def supplier_of(item: Counted) -> str:

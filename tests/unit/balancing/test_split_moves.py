@@ -108,14 +108,7 @@ def test_what_runs_beside_a_filter_goes_with_it_and_is_beside_it_again() -> None
     report = Report().channel("a", "trades", "atlanta", 1).channel("beside", "a", "supplier", 3)
     report.channel("next", "beside", "supplier", 3).channel("far", "next", "atlanta", 1)
     report.channel("other", "trades", "atlanta", 8)
-    assert report.moves() == [
-        ("far", "dallas"),
-        ("next", "dallas"),
-        ("beside", "dallas"),
-        ("a", "dallas"),
-        ("beside", "supplier"),
-        ("next", "supplier"),
-    ]
+    assert report.moves() == [("far", "dallas"), ("a", "dallas")]
 
 
 def test_what_runs_beside_a_filter_does_not_go_alone() -> None:

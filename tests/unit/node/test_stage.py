@@ -296,7 +296,8 @@ def test_a_recovered_filter_takes_a_checkpoint_right_after_its_first_input() -> 
 
 def test_a_filter_does_not_end_where_what_it_was_to_see_is_lost(python: Bench) -> None:
     """It would forward what it holds back, or a sum, as if that were all."""
-    python.flow.recovers = True
+    open_flow(python.inlet, 10, "s", 90, (), subscriber="late", recovers=True)
+    python.flow = python.inlet.flows[10]
     python.put(chunk(1))
     python.stage.pump()
     python.stage.done(result(1))
