@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from fleet_for_tests import PORTS, Fleet, contents
 
-from activebroker.core.errors import ApplyFailed, InvalidFilter, UnknownPlace
+from activebroker.core.errors import DeadlineExceeded, InvalidFilter, UnknownPlace
 from activebroker.directory.placement.loans import explained
 from activebroker.events import JSON
 from activebroker.filters import FIFOFilter, KeyedFilter
@@ -248,8 +248,8 @@ def test_an_upgrade_that_a_held_state_could_not_follow_is_refused(fleet_of):
     assert got(total) == [100, 200]
 
 
-def test_a_pipeline_does_not_change_a_held_filter_together_with_another(fleet_of):
-    _, device = running(fleet := fleet_of())
+def test_a_pipeline_changes_a_held_filter_with_another_only_when_it_is_back(fleet_of):
+    total, device = running(fleet := fleet_of())
     fleet.step("other", Total, "dallas")
     settle(fleet, device, 90)
     names, upgrades = ("total", "other"), []
@@ -257,8 +257,13 @@ def test_a_pipeline_does_not_change_a_held_filter_together_with_another(fleet_of
         new = pack_successor(fleet.derived(name).envelope, Tenfold, None, [("j", JSON)], key=KEY)
         upgrades.append(Reconfigure(name, new.envelope, "north", 10.0, True))
     steps = tuple(e.step for e in fleet.ask("north", ReadPipeline("p", names)).running.values())
-    with pytest.raises(ApplyFailed, match="small devices run it"):
-        fleet.ask("north", ApplyPipeline(Revision("p", 1, steps), "north", 10.0, tuple(upgrades)))
+    apply = ApplyPipeline(Revision("p", 1, steps), "north", 10.0, tuple(upgrades))
+    with pytest.raises(DeadlineExceeded, match="Device 'a' runs 'total'"):
+        fleet.ask("north", apply)
+    settle(fleet, device, 1)
+    fleet.ask("north", apply)
+    settle(fleet, device, 1)
+    assert got(total) == [101]
 
 
 def test_the_broker_gets_the_event_on_which_the_filter_raises(fleet_of):
