@@ -89,8 +89,6 @@ def channel_rows(
                 )
             if name in pipelines:
                 row = structs.replace(row, pipeline=pipelines[name], serial=serial.get(name, ""))
-                if isinstance(channel, Derived):
-                    row = structs.replace(row, instead=loans.explained(channel, is_step=True))
             if isinstance(channel, Derived) and channel.placement.is_automatic:
                 own = places.get(name) or StepPlace(name, channel.at, UNMEASURED)
                 row = structs.replace(row, placed=own.why, saves=own.saves)
@@ -269,7 +267,7 @@ def _channel(context: DirectoryContext, channel: Channel) -> ChannelStatus:
         role="" if (part := channel.settings.part) is None else part.role,
         at=channel.at,
         asked=channel.placement.asked,
-        instead=loans.explained(channel),
+        instead=loans.explained(context, channel),
         at_devices=len(holders(channel)) if channel.placement.asked == SUPPLIER else 0,
         answers=()
         if channel.outer or channel.closed
