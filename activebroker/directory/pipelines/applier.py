@@ -244,7 +244,7 @@ class Applier:
                     yield from reconfigure(context, self.wiring, self.placement, own, self.upgrades)
                     context.recorder.declare(own.channel)
             else:
-                paused = self._in_cutover(body, new, removed)
+                paused = [*self._in_cutover(body, new, removed), *removed]
                 yield from self.automatic.gather(new, paused, body.patience)
                 yield from self._pause(body, new, places, removed, cutover, prepared)
         except ActiveBrokerError as error:

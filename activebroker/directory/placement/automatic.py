@@ -109,9 +109,11 @@ class AutomaticPlacement:
     def pinning(self, body: Move) -> Change[None]:
         """Carry out a user's move. The step is then no longer automatic, until the next apply."""
         yield from self._moves.move(body)
-        step = self._context.graph.channels.get(body.channel)
-        if isinstance(step, Derived) and body.pool is None:
-            step.placement.is_automatic, step.placement.saved = False, None
+        graph = self._context.graph
+        for step in (graph.channels.get(body.channel), *graph.shards(body.channel)):
+            if isinstance(step, Derived) and step.placement.is_automatic:
+                step.placement.is_automatic, step.placement.saved = False, None
+                self._context.recorder.update(step)
 
     def review(self) -> None:
         """Begin the looks that are due."""
@@ -244,7 +246,8 @@ class AutomaticPlacement:
 
 def _is_movable(step: Derived) -> bool:
     """Whether a step is a filter that one move relocates alone."""
-    is_divided = step.shard is not None or step.branches or step.hidden or step.suits_readers
+    is_hashed = step.shard is not None and not step.shard.zones
+    is_divided = is_hashed or step.branches or step.hidden or step.suits_readers
     return type(step) in (Derived, PartialAggregator) and not is_divided
 
 

@@ -5,12 +5,17 @@ from __future__ import annotations
 
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.topology.channels import Derived
-from activebroker.directory.topology.parts import SUPPLIER
+from activebroker.directory.topology.parts import SUPPLIER, PlacedOutlet
 from activebroker.directory.topology.spools import has_small_devices
 from activebroker.filters.needs import Needs
 from activebroker.protocol.specs import CAUSAL, DIRECT
 
 NO_SPOOL = "it may have state, and a supplier has no spool to keep that"
+
+
+def suppliers_of(step: Derived) -> list[PlacedOutlet]:
+    """The open suppliers whose events reach a step."""
+    return [each for each in step.root.outlets.values() if step.serves(each.supplier or "")]
 
 
 def why_central(step: Derived) -> str:
@@ -28,7 +33,7 @@ def why_central(step: Derived) -> str:
 
 def why_not_at_suppliers(context: DirectoryContext, step: Derived) -> str:
     root, above = step.root, step.parent
-    outlets = root.outlets.values()
+    outlets = suppliers_of(step)
     reasons = {
         "it takes the events of all suppliers": step.envelope.shared or step.branches,
         "its events come from a source": any(each.source for each in outlets),
@@ -53,6 +58,6 @@ def why_unsafe(context: DirectoryContext, step: Derived) -> str:
     envelope = step.envelope
     if has_small_devices(step.root) or (envelope.is_independent and not envelope.lineage.carries):
         return ""
-    if not all(each.spooled for each in step.root.outlets.values()):
+    if not all(each.spooled for each in suppliers_of(step)):
         return NO_SPOOL
     return "" if context.records.durable else "it may have state, and no broker has --data"

@@ -202,16 +202,10 @@ def offload(
     root = channel_named(context.graph, body.channel).root
     to = broker_named(context.members, body.to)
 
-    def displace(step: Derived) -> Change[None]:
-        if step.at != to and not step.closed:
-            for child in context.graph.children(step):
-                if child.at == SUPPLIER:
-                    yield from displace(child)
-            why = f"Device {body.supplier!r} has offloaded it."
-            yield from moves.displace(step, to, body.patience, why)
-
-    for chain in _offered(context, root, "", FORMAT).values():
-        yield from displace(chain[0])
+    why = f"Device {body.supplier!r} has offloaded it."
+    for first, *_ in _offered(context, root, "", FORMAT).values():
+        if first.at != to and not first.closed:
+            yield from moves.displace(first, to, body.patience, why)
 
 
 def _offered(
@@ -258,7 +252,7 @@ def _fed_by(context: DirectoryContext, channel: Channel, supplier: str) -> list[
 
 def _only_consumer(context: DirectoryContext, step: Derived, supplier: str) -> Derived | None:
     """Return the next step, unless anything else needs a supplier's events from a step."""
-    children = _fed_by(context, step, supplier)
+    children = [each for each in _fed_by(context, step, supplier) if not each.unfed]
     has_others = any(not isinstance(each.makes, Derived) for each in step.inlets.values())
     is_alone = len(children) == 1 and not (has_others or step.recovery.consumers.are_awaited)
     return children[0] if is_alone else None

@@ -6,7 +6,11 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from activebroker.directory.placement.eligibility import why_central, why_not_at_suppliers
+from activebroker.directory.placement.eligibility import (
+    suppliers_of,
+    why_central,
+    why_not_at_suppliers,
+)
 from activebroker.directory.placement.measurements import ALL, Edge, Measurements, StepLoad
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.topology.channels import Channel, Derived
@@ -45,7 +49,7 @@ class Surveyor:
         for name, member in context.members.items():
             if member.is_broker and name not in context.leaving and self.zone_of(name) != self.home:
                 self._gateways.setdefault(self.zone_of(name), []).append(name)
-        self._is_by_zone = any(self._zone_served(each) is not None for each in steps)
+        self._is_by_zone = any(_zone_served(each) is not None for each in steps)
         self._zones = Counter[str]()  # of the suppliers, with their bytes
         for edge, rate in measured.rates.items():
             if edge.node and edge.consumer == ALL:
@@ -68,14 +72,11 @@ class Surveyor:
         return (is_offered or is_at_suppliers(step)) and self.is_at_devices(step.parent)
 
     def devices_of(self, step: Derived) -> Place:
-        return self._devices(step.root.name, self._zone_served(step))
+        return self._devices(step.root.name, _zone_served(step))
 
     def obstacle(self, step: Derived) -> str:
         """Why a step cannot run at its suppliers; empty if it can."""
         return why_not_at_suppliers(self._context, step)
-
-    def _zone_served(self, step: Derived) -> str | None:
-        return None
 
     def _devices(self, root: str, zone: str | None) -> Place:
         """Return the suppliers of a channel as one place; or those of a zone, if steps are divided
@@ -136,7 +137,7 @@ class Surveyor:
         is_lent = has_small_devices(step.root)
         options = self._options(step) if is_mobile and not holders(step) else []
         options = [each for each in options if MoveTo(name, each.name) not in barred]
-        loads, count = {}, max(1, len({each.node for each in step.root.outlets.values()}))
+        loads, count = {}, max(1, len({each.node for each in suppliers_of(step)}))
         for place in options:
             usual = own.cpu if at.is_device else own.busy
             usual = 0.0 if place.is_device and is_lent else usual / count**place.is_device
@@ -157,7 +158,7 @@ class Surveyor:
         if here in names and self._context.members[here].pool:
             names = [here]
         if not why_central(step):
-            own = self._zone_served(step)
+            own = _zone_served(step)
             zones = [*self._zones] if own is None else [own]
             zones += [self.zone_of(each.target) for each in self._measured.rates if each.target]
             names += [
@@ -167,3 +168,7 @@ class Surveyor:
         is_near = above.name in self.steps or not isinstance(above, Derived)
         devices = [self.devices_of(step)] if is_near and not self.obstacle(step) else []
         return [*map(self._node, names), *devices]
+
+
+def _zone_served(step: Derived) -> str | None:
+    return None if step.shard is None else step.shard.zone

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from activebroker.core.combinations import Feature, check
 from activebroker.core.names import is_port, member_of, port_of
 from activebroker.directory.topology.channels import Channel, Derived, Root
@@ -12,8 +14,12 @@ from activebroker.runners.partitioned.shard import Shard
 
 def brokers_by_zone(members: dict[str, Member], directory: str) -> dict[str, tuple[str, ...]]:
     """Return the brokers of each zone. The central zone comes first: that of the `directory`'s
-    node, if this is a central broker."""
-    central = sorted(central_brokers(members), key=lambda name: (name != directory, name))
+    node, if this is a central broker; else the one with the most central brokers, and of those the
+    one that was there first."""
+    central = central_brokers(members)
+    sizes = Counter(members[name].zone for name in central)
+    first = min(central, key=lambda e: (e != directory, -sizes[members[e].zone]), default="")
+    central.sort(key=lambda name: (members[name].zone != members[first].zone, name))
     zones: dict[str, tuple[str, ...]] = {}
     for name in dict.fromkeys([*central, *sorted(brokers(members))]):
         zones[members[name].zone] = *zones.get(members[name].zone, ()), name

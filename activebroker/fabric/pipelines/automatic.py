@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from msgspec.structs import replace
 
 from activebroker.core.errors import InvalidFilter
+from activebroker.core.names import first_half
 from activebroker.fabric.pipelines.matching import code_of
 from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, PipelineInfo, Revision, Step
 from activebroker.protocol.sources import Readers
@@ -115,24 +116,35 @@ def _is_free(recorded: Recorded) -> bool:
 
 
 def undivided(steps: Sequence[Recorded], place: Readers | None, info: PipelineInfo) -> None:
-    """Mark the steps without a place as automatic. Those near the suppliers get their first place,
-    which keeps the division off them, unless they run divided already."""
-    near = near_suppliers(steps)
-    for each in (e for e in steps if _is_free(e) and e.step.at == ANYWHERE):
+    """Mark the steps without a place as automatic, and keep the division off those near the
+    suppliers, unless they run divided already. With several zones, these get a shard in each."""
+    from activebroker.fabric.pipelines.zone_layout import can_run_in_zones  # it needs `Recorded`
+
+    near, by_name = near_suppliers(steps), {each.step.name: each for each in steps}
+    read = {each.step.parents[0] for each in steps if each.step.kind == "source"}
+    running = [each.step for each in info.running.values()]
+    divided = {e.name for e in running if e.partitioning}
+    divided |= {e.shard.whole for e in running if e.shard and not e.shard.zones}
+    has_zones = len(info.zones) > 1 or any(each.shard and each.shard.zones for each in running)
+    for each in (e for e in steps if _is_free(e) and e.step.at == ANYWHERE and not e.in_zones):
         each.step = step = replace(each.step, automatic=True)
-        running = info.running.get(step.name)
-        is_divided = running is not None and (running.step.gathers or running.step.partitioning)
-        is_divided = is_divided or any(
-            e.step.shard and e.step.shard.whole == step.name for e in info.running.values()
-        )
-        if place is not None and step.name in near and not is_divided:
-            at = POOL if place.pool else place.brokers[0]
-            each.step = replace(step, at=at, pool=place.pool)
+        parent = step.parents[0]
+        is_supplied = parent in near or not (parent in by_name or parent in read)
+        is_near = step.name in near or (step.partial and is_supplied)
+        if place is not None and is_near and step.name not in divided:
+            each.step = replace(step, at=POOL if place.pool else place.brokers[0], pool=place.pool)
+            each.in_zones = (
+                has_zones and is_supplied and can_run_in_zones(each, by_name.get(parent))
+            )
 
 
 def laid_out(steps: Sequence[Recorded]) -> None:
-    """Leave only those steps automatic that the division has left in one piece."""
+    """Leave only those steps automatic that can move by themselves. The first half of a window is
+    automatic if the second is."""
+    halves = {first_half(each.step.name) for each in steps if each.step.automatic}
     for each in steps:
-        step = each.step
-        if step.shard or step.gathers or step.partitioning or step.branches or step.at == READERS:
-            each.step = replace(step, automatic=False)
+        step, shard = each.step, each.step.shard
+        is_bound = step.gathers or step.partitioning or step.branches or step.at == READERS
+        is_free = step.automatic or (shard is not None and shard.whole in halves)
+        is_free = is_free and not (is_bound or (shard and not shard.zones))
+        each.step = replace(step, automatic=is_free)

@@ -605,4 +605,5 @@ def _describe(step: Step) -> str:
         at = f", placed automatically{at.replace(', at', ', at first at')}"
         at += "; split so that its suppliers can aggregate" * (step.split == "made")
     at = at if step.shard is None else f", in {_shards(step)}"
+    at += ", each placed automatically" * (step.automatic and step.shard is not None)
     return f"{what} {'into' if step.kind == 'source' else 'below'} {', '.join(step.parents)}{at}"

@@ -240,15 +240,12 @@ class RecordingFabric:
         return last.auto
 
     def central_brokers(self) -> list[str]:
-        """The brokers for `Auto()`: those that it had, which may only be away, and the present ones
-        in the zone of the directory that are outside all sites."""
-        status, last = self._real.status(), self._last
-        brokers = [each for each in status.members if each.broker]
-        brokers = [each for each in brokers if not each.site] or brokers
-        zones = {each.zone for each in brokers if each.name in status.registrars}
-        zones = zones or {each.zone for each in brokers[:1]}
+        """The brokers for `Auto()`: those that it had, which may only be away, and those of the
+        central zone."""
+        last = self._last
         earlier = last.place.brokers if last.auto == "all" and last.place else ()
-        return [*dict.fromkeys([*earlier, *sorted(e.name for e in brokers if e.zone in zones)])]
+        zones = self._real.request(ReadPipeline(self.recording.pipeline)).zones
+        return [*dict.fromkeys([*earlier, *next(iter(zones.values()), ())])]
 
     def take_tables(self, filter: object) -> None:
         """Note the tables of files and URLs that a filter reads, before it is packed."""
