@@ -32,12 +32,12 @@ if TYPE_CHECKING:
     from activebroker.events.columns.rows import Row
     from activebroker.events.match import Match
     from activebroker.fabric import Channel, Fabric, Subscription, Supplier, connect, serve
+    from activebroker.fabric.auto import Auto
     from activebroker.fabric.connectors import SinkHandle, SourceHandle
     from activebroker.fabric.dead_letters import DeadLetter
     from activebroker.fabric.each_zone import EachZone
     from activebroker.fabric.http_port import Http
     from activebroker.fabric.loaded_table import load_table
-    from activebroker.fabric.pipelines.automatic import Auto
     from activebroker.fabric.table_handle import TableHandle
     from activebroker.filters import FIFOFilter, KeyedFilter
     from activebroker.filters.call_options import Async
@@ -126,7 +126,7 @@ _MODULES = {
     "activebroker.fabric.each_zone": "EachZone",
     "activebroker.fabric.http_port": "Http",
     "activebroker.fabric.loaded_table": "load_table",
-    "activebroker.fabric.pipelines.automatic": "Auto",
+    "activebroker.fabric.auto": "Auto",
     "activebroker.fabric.table_handle": "TableHandle",
     "activebroker.filters": "FIFOFilter KeyedFilter",
     "activebroker.filters.event_time.settings": "Watermark",

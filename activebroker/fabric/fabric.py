@@ -56,7 +56,7 @@ from activebroker.workers import policy as grants
 from derivation.balance import Balance, Policy
 
 if TYPE_CHECKING:
-    from activebroker.fabric.pipelines.automatic import Auto
+    from activebroker.fabric.auto import Auto
     from activebroker.fabric.pipelines.changes import Changes
     from activebroker.observe import Router
     from activebroker.shipping.upgrades.next_version import Migrate

@@ -22,7 +22,7 @@ class Sent(msgspec.Struct, frozen=True, array_like=True):
     rate: Amount
 
 
-class Work(msgspec.Struct, frozen=True, array_like=True):
+class StageWork(msgspec.Struct, frozen=True, array_like=True):
     """What a channel's filter does at a node, a second."""
 
     channel: str
@@ -38,7 +38,7 @@ class NodeTraffic(msgspec.Struct, frozen=True, array_like=True):
     seconds: Amount = 0.0
     sent: list[Sent] = []
     made: dict[str, Amount] = {}  # bytes a second of each channel, wanted or not
-    work: list[Work] = []
+    work: list[StageWork] = []
     cpu: Amount = 0.0  # of the whole node
     cores: Amount = 1.0
 

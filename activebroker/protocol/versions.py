@@ -117,7 +117,7 @@ ADDITIONS: dict[str, Added] = {
     "Status.tokens": Added(FINDINGS, ignorable=True),
     #
     # Placement
-    **dict.fromkeys(("ReportTraffic", "NodeTraffic", "Sent", "Work"), Added(PLACEMENT)),
+    **dict.fromkeys(("ReportTraffic", "NodeTraffic", "Sent", "StageWork"), Added(PLACEMENT)),
     **dict.fromkeys(("ReadPlacement", "PlacementReport", "StepPlace"), Added(PLACEMENT)),
     "Revision.auto": Added(PLACEMENT),
     "Step.automatic": Added(PLACEMENT),

@@ -23,7 +23,7 @@ from activebroker.cli.support.session import Address, AsJson, Key, visit
 from activebroker.core.errors import ActiveBrokerError, InvalidArgument, suggestion
 from activebroker.core.escaping import visible
 from activebroker.fabric import Fabric
-from activebroker.fabric.pipelines.automatic import Auto
+from activebroker.fabric.auto import Auto
 from activebroker.fabric.pipelines.changes import Changes
 from activebroker.observe.cells import plain
 from activebroker.protocol.requests import ReadPipeline

@@ -182,5 +182,7 @@ class Measurements:
         for step in steps:
             if (saved := step.placement.saved) is not None and step.recovers:
                 nbytes = saved.nbytes + saved.renewed * sizes.get(step.name, 0.0)
-                self.upkeep.setdefault(step.name, Rate()).add(nbytes / seconds, seconds, False)
+                # A step without input has only the checkpoints of its start.
+                if self.loads.get(step.name, StepLoad()).events:
+                    self.upkeep.setdefault(step.name, Rate()).add(nbytes / seconds, seconds, True)
                 saved.nbytes, saved.renewed = 0, 0.0

@@ -1,4 +1,4 @@
-"""`Auto`, and the layout that lets the directory move a pipeline's steps.
+"""The layout that lets the directory move the steps of a pipeline with `Auto`.
 
 A layout cannot change without a revision, but places can. So the steps that could run near their
 suppliers stay undivided, and a window below them is split in advance. Its halves start at a broker.
@@ -11,36 +11,18 @@ from __future__ import annotations
 import copy
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from dataclasses import replace as replace_recorded
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any
 
 from msgspec.structs import replace
 
 from activebroker.core.errors import InvalidFilter
 from activebroker.core.names import first_half
 from activebroker.fabric.pipelines.matching import code_of
+from activebroker.fabric.pipelines.recording import Recorded
+from activebroker.fabric.pipelines.zone_layout import can_run_in_zones
 from activebroker.protocol.pipelines import ANYWHERE, POOL, READERS, PipelineInfo, Revision, Step
 from activebroker.protocol.sources import Readers
-
-if TYPE_CHECKING:
-    from activebroker.fabric.actor_place import ActorPlace
-    from activebroker.fabric.pipelines.recording import Recorded
-
-AutoMode = Literal["", "all", "among"]
-
-
-@dataclass(frozen=True, slots=True)
-class Auto:
-    """For `Fabric.apply`: the fabric places each step that has no `at=`, and keeps watching.
-
-    Steps that reduce their input move towards their suppliers. Steps that expand it, or that a
-    device is too slow for, move away from them. The rest is divided `among` a list of brokers or
-    the actors of a `RayPlace`; by default, among all brokers outside the sites. State goes only
-    where a spool or a checkpoint keeps it. See docs/guide/placement.md.
-    """
-
-    among: str | Sequence[str] | ActorPlace | None = None
 
 
 def near_suppliers(steps: Sequence[Recorded]) -> set[str]:
@@ -118,8 +100,6 @@ def _is_free(recorded: Recorded) -> bool:
 def undivided(steps: Sequence[Recorded], place: Readers | None, info: PipelineInfo) -> None:
     """Mark the steps without a place as automatic, and keep the division off those near the
     suppliers, unless they run divided already. With several zones, these get a shard in each."""
-    from activebroker.fabric.pipelines.zone_layout import can_run_in_zones  # it needs `Recorded`
-
     near, by_name = near_suppliers(steps), {each.step.name: each for each in steps}
     read = {each.step.parents[0] for each in steps if each.step.kind == "source"}
     running = [each.step for each in info.running.values()]

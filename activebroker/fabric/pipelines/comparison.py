@@ -18,7 +18,7 @@ from activebroker.core.errors import (
 from activebroker.core.names import fitted, is_partial
 from activebroker.events import EventType, TypeDescription, describe, schema_of
 from activebroker.events.versions import holds_all
-from activebroker.fabric.pipelines.automatic import AutoMode
+from activebroker.fabric.auto import AutoMode
 from activebroker.fabric.pipelines.changes import Action, Changes, StepChange
 from activebroker.fabric.pipelines.predecessors import (
     layouts_of,

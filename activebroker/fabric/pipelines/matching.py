@@ -6,15 +6,12 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from itertools import count
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from activebroker.core.names import LETTERS_URL, fitted
+from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.protocol.pipelines import Step
-
-if TYPE_CHECKING:
-    from activebroker.fabric.pipelines.recording import Recorded
 
 
 def name_steps(

@@ -25,11 +25,11 @@ from activebroker.directory.topology.parts import CONSUMER, SPARK, SUPPLIER
 from activebroker.events import JSON, EventType, Json, describe, type_of
 from activebroker.fabric import connectors
 from activebroker.fabric.actor_place import pool_for
+from activebroker.fabric.auto import Auto, AutoMode
 from activebroker.fabric.channel import Channel
 from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.letter_sinks import feed_name, lacks_fields, source_spec
 from activebroker.fabric.loaded_table import SourcedTable, load_table
-from activebroker.fabric.pipelines.automatic import Auto, AutoMode
 from activebroker.fabric.pipelines.tables import makes_same_rows
 from activebroker.fabric.requests.derivation import Packed, Wanted, pack_steps
 from activebroker.fabric.requests.division import in_groups, is_several, places_of

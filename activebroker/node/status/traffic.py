@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.stage.status import status_of
-from activebroker.protocol.placement import NodeTraffic, ReportTraffic, Sent, Work
+from activebroker.protocol.placement import NodeTraffic, ReportTraffic, Sent, StageWork
 from activebroker.protocol.status import StageStatus
 
 MOST_PIPELINES = 1000  # whose last readings are kept
@@ -67,10 +67,12 @@ class TrafficMeter:
         )
 
 
-def _work(now: StageStatus, before: StageStatus, seconds: float) -> Work:
+def _work(now: StageStatus, before: StageStatus, seconds: float) -> StageWork:
     """A filter that falls behind needs more time than it has had, and one that catches up less."""
     taken = max(0, now.taken_events - before.taken_events)
     come = max(0, taken + now.queue_length - before.queue_length)
     busy = max(0.0, now.busy_seconds - before.busy_seconds) * (come / taken if taken else 1.0)
     cpu = max(0.0, now.cpu_seconds - before.cpu_seconds)
-    return Work(now.channel, come / seconds, busy / seconds, cpu / seconds, now.state_bytes or 0)
+    return StageWork(
+        now.channel, come / seconds, busy / seconds, cpu / seconds, now.state_bytes or 0
+    )
