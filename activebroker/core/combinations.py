@@ -87,7 +87,6 @@ class Feature(Enum):
     INTERCEPTS = "intercept hooks"
     STOP_ON_ERROR = '`on_error = "stop"`'
     IDLE_TIMEOUT = "`idle_timeout`"
-    NAMED_SUPPLIERS = "a partial window that names its `suppliers`"
     CLOSE_ON_IDLE = "`close_on_idle`"
     KEYED_MAX_JUMP = "`max_jump` in a keyed filter that lacks `shared = True` or a `time`"
     ORDERED_MAX_JUMP = "`max_jump` in a batch with `order_by`"
@@ -150,9 +149,8 @@ REFUSALS = (
             F.STOP_ON_ERROR,
             F.SINCE,
             F.SWITCH,
-            F.NAMED_SUPPLIERS,
         ),
-        "each zone's shard starts, runs and stops by itself, under a name of its own",
+        "each zone's shard starts, runs and stops by itself",
         "Name a broker",
     ),
     Refusal(

@@ -42,7 +42,9 @@ class RelayRole(_Role, frozen=True):
 class BranchRole(_Role, frozen=True):
     """Passes on the events of one parent of a join."""
 
-    prefix: str  # for the names of its streams, since parents may have the same suppliers
+    # For the names of its streams, since parents may have the same suppliers. Empty if the parent
+    # is the shard of a zone.
+    prefix: str
 
     def needs_code(self, is_exact: bool) -> bool:
         return False

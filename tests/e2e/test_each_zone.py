@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -85,6 +87,11 @@ class Airports(ExitStack):
     def status(self, name):
         return next(each for each in self.fabric.status()["channels"] if each["name"] == name)
 
+    def served(self, shard):
+        """The suppliers that have a flow to a shard."""
+        flows = self.brokers["hub"].node.directory.graph.flows_to(shard)
+        return {each.outlet.supplier for each in flows}
+
     def places(self, name, count=3):
         return [self.status(f"{name}/{n + 1}of{count}")["at"] for n in range(count)]
 
@@ -96,13 +103,17 @@ def airports():
 
 
 def round_of(suppliers, events, at=0, count=0):
-    """Publish an event at each supplier. Returns the number of its shard, and its result."""
+    """Publish an event at each supplier. Returns the results by their suppliers' names."""
     for name, supplier in suppliers.items():
         supplier.publish(Flight(name, at))
-    return {
-        each.content.gate: (int(each.supplier.split("/")[-2].partition("of")[0]), each.content.seen)
-        for each in islice(events, count or len(suppliers))
-    }
+    return {each.supplier: each.content.seen for each in islice(events, count or len(suppliers))}
+
+
+def publish(suppliers, times, singly=False):
+    for batch in ([at] for at in times) if singly else [times]:
+        for name, supplier in suppliers.items():
+            supplier.publish_batch([Flight(name, at) for at in batch])
+            supplier.flush()
 
 
 @pytest.mark.slow
@@ -113,18 +124,19 @@ def test_each_instance_runs_in_its_zone_through_moves_and_the_loss_of_a_broker(a
     assert numbered.parent == "flights"
     assert airports.places("numbered") == ["hub", "bergen", "rome"]
     events = airports.subscribe("numbered")
-    assert round_of(suppliers, events) == {"c": (1, 1), "n": (2, 1), "s": (3, 1)}
+    assert round_of(suppliers, events) == {"c": 1, "n": 1, "s": 1}
     airports.fabric.channel("numbered/3of3").move("supplier")
-    assert round_of(suppliers, events) == {"c": (1, 2), "n": (2, 2), "s": (3, 2)}
+    assert round_of(suppliers, events) == {"c": 2, "n": 2, "s": 2}
     airports.brokers["bergen"].stop()
-    assert round_of(suppliers, events) == {"c": (1, 3), "n": (2, 3), "s": (3, 3)}
+    assert round_of(suppliers, events) == {"c": 3, "n": 3, "s": 3}
     assert airports.places("numbered") == ["hub", "oslo", "supplier"]
     numbered.move("hub")
     numbered.move(ZONES)
     assert airports.places("numbered") == ["hub", "oslo", "rome"]
-    assert round_of(suppliers, events) == {"c": (1, 4), "n": (2, 4), "s": (3, 4)}
+    assert round_of(suppliers, events) == {"c": 4, "n": 4, "s": 4}
     airports.broker("lima", "west", gateway=True)
-    assert round_of({"w": airports.supplier("w", "lima")}, events) == {"w": (1, 1)}
+    assert round_of({"w": airports.supplier("w", "lima")}, events) == {"w": 1}
+    assert [airports.served(f"numbered/{n}of3") for n in (1, 2, 3)] == [{"c", "w"}, {"n"}, {"s"}]
     numbered.close()
     assert not list(events)
     with pytest.raises(InvalidOption, match="no shard for each zone"):
@@ -140,7 +152,7 @@ def test_steps_follow_each_other_and_predicates_reach_the_suppliers(airports):
     assert airports.status("marked/2of3")["parent"] == "late/2of3"
     for at in (1, 20):
         suppliers["n"].publish(Flight("n", at))
-    assert round_of(suppliers, events, 6) == {"c": (1, 7), "n": (2, 7), "s": (3, 7)}
+    assert round_of(suppliers, events, 6) == {"c": 7, "n": 7, "s": 7}
     assert "9" in json.dumps(airports.status("late/2of3")["wants"])
 
 
@@ -205,18 +217,18 @@ def test_revisions_keep_each_suppliers_state(airports):
         supplier.publish(Flight(name, 0))
     assert [each.content.seen for each in islice(events, 3)] == [1, 1, 1]
     assert "divided into the zones 'centre', 'north', 'south'" in str(fabric.apply(plant()))
-    assert round_of(suppliers, events) == {"c": (1, 2), "n": (2, 2), "s": (3, 2)}
+    assert round_of(suppliers, events) == {"c": 2, "n": 2, "s": 2}
     assert not fabric.apply(plant())
     airports.broker("lima", "west", gateway=True)
     suppliers["w"] = airports.supplier("w", "lima")
-    assert round_of(suppliers, events) == {"c": (1, 3), "n": (2, 3), "s": (3, 3), "w": (1, 1)}
+    assert round_of(suppliers, events) == {"c": 3, "n": 3, "s": 3, "w": 1}
     fabric.apply(plant())
     assert airports.places("copy", 4) == ["hub", "oslo", "rome", "lima"]
-    assert round_of(suppliers, events) == {"c": (1, 4), "n": (2, 4), "s": (3, 4), "w": (4, 2)}
+    assert round_of(suppliers, events) == {"c": 4, "n": 4, "s": 4, "w": 2}
     fabric.apply(plant(Tenfold, above=True))
-    assert round_of(suppliers, events) == {"c": (1, 50), "n": (2, 50), "s": (3, 50), "w": (4, 30)}
+    assert round_of(suppliers, events) == {"c": 50, "n": 50, "s": 50, "w": 30}
     fabric.rollback("plant", to=1)
-    assert round_of(suppliers, events) == {"c": (1, 6), "n": (2, 6), "s": (3, 6), "w": (4, 4)}
+    assert round_of(suppliers, events) == {"c": 6, "n": 6, "s": 6, "w": 4}
 
 
 @pytest.mark.slow
@@ -248,14 +260,74 @@ def test_one_zone_has_one_shard_whose_state_is_read_and_kept():
 
 
 @pytest.mark.slow
-def test_a_window_keeps_its_shards_when_a_zone_appears(airports):
+@pytest.mark.parametrize("above", [False, True])
+def test_the_first_half_of_a_window_gets_a_shard_when_a_zone_appears(airports, above):
     def plant(fabric):
-        fabric.channel("flights", Flight).derive(window(), at=ZONES, name="counts")
+        flights = fabric.channel("flights", Flight)
+        flights = flights.derive(Numbered, at=ZONES, name="numbered") if above else flights
+        flights.derive(window(), at=ZONES, name="counts")
 
     airports.fabric.apply(plant)
     airports.broker("lima", "west", gateway=True)
-    changes = airports.fabric.apply(plant)
-    assert not changes and "central shard serves 'west'" in str(changes.serial)
+    suppliers = airports.suppliers() | {"w": airports.supplier("w", "lima")}
+    events = airports.subscribe("counts")
+    publish(suppliers, range(15))
+    assert next(iter(events)).content.n == 40
+    assert not airports.fabric.apply(plant).serial
+    assert airports.places("counts.Partial", 4) == ["hub", "oslo", "rome", "lima"]
+    publish(suppliers, range(15, 35))
+    assert [(e.content.n, e.content.sum) for e in islice(events, 2)] == [(40, 580), (40, 980)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["derive", "apply"])
+@pytest.mark.parametrize("partial", [False, True])
+def test_a_window_waits_for_the_suppliers_that_it_names(airports, how, partial):
+    def declare(fabric):
+        numbered = fabric.channel("flights", Flight).derive(Numbered, at=ZONES)
+        named = Aggregate(Tumbling(10), time="at", partial=partial, suppliers=["n", "s"], n=Count())
+        numbered.derive(named, at=ZONES if partial else "hub", name="counts")
+
+    airports.fabric.apply(declare) if how == "apply" else declare(airports.fabric)
+    events = airports.subscribe("counts")
+    for name, at in ("n", "oslo"), ("s", "rome"):
+        publish({name: airports.supplier(name, at)}, range(25))
+    assert [each.content.n for each in islice(events, 2)] == [20, 20]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("counts", [False, True])
+def test_a_step_gets_shards_while_a_filter_a_window_and_a_sink_read_it(airports, tmp_path, counts):
+    def plant(fabric, at):
+        flights = fabric.channel("flights", Flight)
+        if counts:
+            top = flights.flat_map(lambda e: [e, e], name="top", at=at)
+        else:
+            top = flights.filter(lambda e: e.at >= 0, name="top", at=at)
+        top.derive(Numbered, at="hub", name="numbered")
+        top.derive(Aggregate(Tumbling(10), time="at", n=Count()), at="rome", name="counts")
+        top.add_sink(path, name="file", at="hub")
+
+    path, copies = tmp_path / "flights.jsonl", 1 + counts
+    airports.fabric.apply(partial(plant, at="hub"), name="plant")
+    numbered, windows = airports.subscribe("numbered"), airports.subscribe("counts")
+    airports.broker("lima", "west")
+    suppliers = airports.suppliers() | {"w": airports.supplier("w", "lima")}
+    with ThreadPoolExecutor() as pool:
+        for start in 0, 100:
+            publishing = pool.submit(publish, suppliers, range(start, start + 100), True)
+            changes = airports.fabric.apply(partial(plant, at=ZONES), name="plant")
+            assert changes and not changes.serial
+            publishing.result()
+            airports.broker(f"new{start}", f"zone{start}")
+    assert airports.served("top/4of5") == {"w"}
+    seen = defaultdict(list)
+    for each in islice(numbered, 800 * copies):
+        seen[each.supplier].append((each.content.at, each.content.seen))
+    assert seen == {name: [(n // copies, n + 1) for n in range(200 * copies)] for name in suppliers}
+    assert [each.content.n for each in islice(windows, 19)] == [40 * copies] * 19
+    airports.fabric.connector("file").remove()
+    assert len(path.read_text().splitlines()) == 800 * copies
 
 
 @pytest.mark.slow
@@ -271,7 +343,7 @@ def test_a_small_device_is_served_in_the_zone_of_its_port_and_borrows_that_shard
         supplier = device.supplier("flights")
         for seen in 1, 2, 3:
             supplier.publish({"gate": "d", "at": 0, "seen": 0})
-            assert round_of({}, events, count=1) == {"d": (3, seen)}
+            assert round_of({}, events, count=1) == {"d": seen}
             if seen == 1:
                 airports.fabric.channel("numbered/3of3").move("supplier")
                 supplier.offload(to="supplier")
@@ -343,3 +415,62 @@ def test_asyncio_takes_the_place():
                 return (await anext(aiter(events))).content.seen
 
     assert asyncio.run(main()) == 1
+
+
+class Alternate(ab.FIFOFilter):
+    """Forwards every second event of a supplier."""
+
+    count = 0
+
+    def enqueue(self, event):
+        self.count += 1
+        if self.count % 2:
+            self.forward(Flight(event.supplier, event.content.at, self.count))
+
+
+def automatic(factor=1, inserted=""):
+    def plant(fabric):
+        steps = fabric.channel("flights", Flight).derive(Alternate, name="odd")
+        if inserted == "first":
+            steps = steps.map(lambda e: Flight(e.gate, e.at, e.seen + 1000), name="more")
+        steps = steps.map(lambda e: Flight(e.gate, e.at, e.seen * factor), name="scaled")
+        if inserted == "second":
+            steps = steps.map(lambda e: Flight(e.gate, e.at, e.seen + 1000), name="more")
+        steps.derive(Aggregate(Tumbling(10), key="gate", time="at", sum=Sum("seen")), name="sums")
+
+    return plant
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("inserted", ["first", "second"])
+@pytest.mark.parametrize("first_at", [ab.Auto(), "hub"], ids=["auto", "hub"])
+def test_auto_has_the_results_of_plain_python_through_revisions(airports, inserted, first_at):
+    fabric, suppliers, expected = airports.fabric, airports.suppliers(), defaultdict(int)
+    fabric.apply(automatic(), at=first_at)
+    scaled, sums = airports.subscribe("scaled"), airports.subscribe("sums")
+    first = inserted == "first"
+
+    def run(start, scale, more=0):
+        """Publish events that end in the middle of a window, and wait for their results."""
+        publish(suppliers, times := range(start, start + 14))
+        rows = [(name, at, scale(at + 1)) for name in suppliers for at in times if at % 2 == 0]
+        got = [(e.supplier, e.content.at, e.content.seen) for e in islice(scaled, len(rows))]
+        assert sorted(got, key=lambda row: row[0]) == rows
+        for name, at, seen in rows:
+            expected[name, at // 10] += seen + more
+
+    run(0, lambda n: n)
+    fabric.apply(automatic(), at=ab.Auto())
+    assert airports.served("odd/2of3") == {"n"}
+    run(14, lambda n: n)
+    fabric.apply(automatic(3))
+    run(28, lambda n: 3 * n)
+    fabric.apply(automatic(3, inserted))
+    run(42, lambda n: 3 * (n + 1000 * first), 1000 * (not first))
+    fabric.rollback("plant")
+    run(56, lambda n: 3 * n)
+    run(70, lambda n: 3 * n)
+    results = defaultdict(list)
+    for each in islice(sums, 24):
+        results[each.content.gate].append(each.content.sum)
+    assert results == {name: [expected[name, n] for n in range(8)] for name in suppliers}

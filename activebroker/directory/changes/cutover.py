@@ -256,14 +256,14 @@ class Cutover:
             context.recorder.declare(step.whole.name)
         stale_predicates.changed(context, self._interests)
 
-    def gather(self, union: Derived, old: Derived) -> None:
+    def gather(self, union: Derived, old: Derived, children: Collection[Derived]) -> None:
         """Add the new union of some heirs to the steps that restart. Call this after `commit`.
 
-        The union has no stage yet, and takes over the subscriptions of `old`, the channel that has
-        had its name.
+        The union has no stage yet, and takes over the subscriptions and these `children` of `old`,
+        the channel that has had its name.
         """
         self._restarts |= {each: each.node for each in union.steps}
-        self.inheritance.gather(union, old)
+        self.inheritance.gather(union, old, children)
 
     def resume(self) -> Change[None]:
         """Recover the changed filters from their new checkpoints, downstream ones first, and let

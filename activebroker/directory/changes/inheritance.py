@@ -8,7 +8,7 @@ their offsets still fit.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from functools import reduce
 
@@ -145,14 +145,15 @@ class Inheritance:
             if new is self.heirs[old][0]:
                 new.gaps = old.gaps
 
-    def gather(self, union: Derived, old: Derived) -> None:
+    def gather(self, union: Derived, old: Derived, children: Collection[Derived]) -> None:
         """Prepare a new union for its recovery: give its steps checkpoints and unplaced stages, and
-        move the subscriptions of `old` to it.
+        move the subscriptions of `old` to it, and those `children` that continue.
 
         The output offsets of `old` count as the union's, or the union would wait to repeat that
         output.
         """
-        context, graph, inlets = self.context, self.context.graph, subscriptions(old)
+        context, graph = self.context, self.context.graph
+        inlets = subscriptions(old) + [e for child in children for e in graph.feeding_inlets(child)]
         had = reduce(
             later, old.subscribers.values(), later(_outputs(old), old.recovery.consumers.delivered)
         )
@@ -173,8 +174,12 @@ class Inheritance:
             union.inlets[inlet.id], union.subscribers[inlet.subscriber] = inlet, dict(had)
             for outlet in union.outlets.values():
                 graph.connect(union, outlet, inlet)
+        for child in children:
+            child.parent = union
+            graph.channels[child.name] = child  # for its labels
         context.recorder.declare(union.name)
-        for id in (*union.inlets, *union.recovery.consumers.absent):
+        context.recorder.subscribers(union, inlets)
+        for id in union.recovery.consumers.absent:
             context.recorder.subscription(union, id)
 
     def _pairs(self) -> Iterator[tuple[Derived, Derived]]:

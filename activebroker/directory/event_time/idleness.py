@@ -73,7 +73,7 @@ class Inquiry:
     def _in_output(self, channel: Derived, names: Names, holder: str) -> Change[set[str]]:
         """As `busy`, for `names` as the streams are called in a filter's output."""
         first, prefix = channel.entry, channel.prefix
-        own = {each.removeprefix(prefix) for each in names if each.startswith(prefix)}
+        own = {each.removeprefix(prefix) for each in names if channel.may_emit(each)}
         if channel.own_stream:
             own &= {channel.own_stream}
             above = [*suppliers_of(first), *awaited_by(first)] if own else []

@@ -509,17 +509,20 @@ class Applier:
     def _gather(
         self, new: Revision, places: Places, cutover: Cutover, removed: list[Derived]
     ) -> None:
-        """Add the unions of heirs that have subscriptions to serve. Others can be added later."""
+        """Add the unions of heirs that have subscribers to serve. Others can be added later."""
         context, graph = self.context, self.context.graph
         heirs = {each.name for own in cutover.inheritance.heirs.values() for each in own}
         for step in (each for each in new.steps if each.gathers and each.parents[0] in heirs):
-            for old in (e for e in self._derived([step.name]) if e in removed and subscriptions(e)):
+            for old in (each for each in self._derived([step.name]) if each in removed):
+                children = [e for e in graph.children(old) if not (e.closed or e in removed)]
+                if not (children or subscriptions(old)):
+                    continue
                 body = _derivation(new, places, step, places.of(step))
                 inputs = {name: Input(graph.channels[name]) for name in step.parents}
                 planned = plan_for(graph, body, step.name, inputs, "", context.records.durable)
                 union = [add_step(context, each) for each in planned][-1]
                 places.note(step, union)
-                cutover.gather(union, old)
+                cutover.gather(union, old, children)
 
     def _when_stored(self, done: Done) -> None:
         self.context.records.after_storing(partial(done, None, None))

@@ -25,8 +25,10 @@ from activebroker.directory.topology.roles import (
     Sequencer,
     Sink,
     UnionBranch,
+    ZoneBranch,
 )
 from activebroker.directory.topology.shared_objects import Home
+from activebroker.directory.topology.zones import is_zone_shard
 from activebroker.events import ANY, TypeDescription, describe
 from activebroker.protocol.roles import (
     BranchRole,
@@ -74,14 +76,14 @@ def install(context: DirectoryContext, step: Step) -> Derived:
     graph = context.graph
     sources = [graph.channels[name] for name in step.inputs]
     parent = sources[0]
-    if branches := [each for each in sources if isinstance(each, Derived) and each.prefix]:
+    if branches := [each for each in sources if isinstance(each, JoinBranch | KeyGroup)]:
         parent = Junction("+".join({each.parent_name: None for each in branches}), describe(ANY))
         for branch in branches:
             parent.add(branch)
         parent.keeps_offsets = step.definition.envelope.unites and all(
             each.began_sequenced for each in branches
         )
-    channel = _class_of(step)(
+    channel = _class_of(step, parent)(
         step.name,
         step.type,
         parent=parent,
@@ -103,7 +105,7 @@ def install(context: DirectoryContext, step: Step) -> Derived:
     return channel
 
 
-def _class_of(step: Step) -> Callable[..., Derived]:
+def _class_of(step: Step, parent: Channel) -> Callable[..., Derived]:
     match step.role:
         case LogRole(spec, is_new):
             return partial(Log, spec=spec, home=step.at, is_new=is_new)
@@ -111,6 +113,8 @@ def _class_of(step: Step) -> Callable[..., Derived]:
             return partial(Sink, spec=sink, is_new=is_new)
         case PartRole(part):
             return partial(_PARTS[part.role], part=part)
+        case BranchRole() if step.definition.gathers and is_zone_shard(parent):
+            return ZoneBranch
         case BranchRole():
             return UnionBranch if step.definition.envelope.unites else JoinBranch
         case SequencerRole():

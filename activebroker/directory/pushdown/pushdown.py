@@ -327,7 +327,7 @@ class Pushdown:
         if not isinstance(channel, Derived) or channel.unfed:
             whole: Offsets = {}
             for branch in _united(channel):
-                whole |= yield from self._whole_after(branch)
+                whole = later(whole, (yield from self._whole_after(branch)))
             return whole
         if channel.whole_after is None:
             found = [(yield from self._whole_after(channel.parent))]

@@ -175,7 +175,7 @@ def begun_anew(context: DirectoryContext, step: Derived) -> Change[None]:
     outlets = step.root.outlets.values()
     streams |= {step.prefix + e.supplier: e.event_stream for e in outlets if e.supplier}
     for name, stream in streams.items():
-        if step.counts_results and not suffix_of(name):
+        if step.counts_results and step.serves(name) and not suffix_of(name):
             _add(context, step, name, (stream, 0))
     yield AwaitStored()
 
@@ -307,7 +307,7 @@ def _recovered(
     with the name of a supplier's stream in its output."""
     ahead = [(top, supplier)]
     seen = set(ahead)
-    for step, name in ahead:
+    for step, name in (each for each in ahead if each[0].serves(each[1])):
         is_lost = any(each.node not in context.members for each in step.stages.values())
         if step.recovery.repetition.began or (is_lost and step.recovers):
             own = step.output_name(name)

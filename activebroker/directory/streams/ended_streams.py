@@ -264,8 +264,11 @@ def _forget_output(context: DirectoryContext, channel: Channel, streams: Streams
         return
     _drop_output(context, channel, done)
     _remove(context, channel, OUTPUT, done)
-    for child in (each for each in context.graph.children(channel) if not each.closed):
-        _add(context, child, INPUT, done)
+    # A union of zones must wait for the branch that has had the stream.
+    own = {name: each for name, each in done.items() if channel.serves(name)}
+    for child in (each for each in context.graph.children(channel) if own and not each.closed):
+        _add(context, child, INPUT, own)
+    _release_zones(context, channel, done)
 
 
 def _subscriptions(context: DirectoryContext, channel: Channel) -> list[PlacedInlet]:
@@ -291,13 +294,20 @@ def _forget_input(context: DirectoryContext, step: Derived, streams: Streams) ->
     inputs = {prefix + name: each for prefix in prefixes for name, each in done.items()}
     _drop_input(context, step, inputs)
     _remove(context, step, INPUT, inputs)
-    if step.root.supplier_zones and step in (
-        shards := supplier_zones.shards_of(context, step.root)
-    ):
-        pending = {name for shard in shards for name in _pending(context, shard, INPUT)}
-        supplier_zones.forget(context, step.root, {n: done[n] for n in done if n not in pending})
     if not (step.stores_input or step.own_stream):
         _add(context, step, OUTPUT, {step.prefix + name: each for name, each in done.items()})
+    _release_zones(context, step, done)
+
+
+def _release_zones(context: DirectoryContext, channel: Channel, streams: Streams) -> None:
+    """Drop the zones of those suppliers whose `streams` no shard and no union of shards has yet to
+    forget. Before that, a new stream could overtake the old one through another shard."""
+    is_union = isinstance(channel, Derived) and channel.is_union
+    root = channel.inputs[0].root if is_union else channel.root
+    if root.supplier_zones and channel in (steps := supplier_zones.steps_of(context, root)):
+        pending = {name for step in steps for name in _pending(context, step, INPUT)}
+        pending |= {n for e in steps if not e.is_union for n in _pending(context, e, OUTPUT)}
+        supplier_zones.forget(context, root, {n: e for n, e in streams.items() if n not in pending})
 
 
 def _ask(context: DirectoryContext, calls: Calls, streams: Streams) -> Change[Streams]:

@@ -1,7 +1,7 @@
 """Assigns suppliers to zones, while a channel has steps that run in each zone.
 
 A supplier has flows only to the shards of its zone (`Derived.serves`). Those have its state and
-its offsets, so it keeps its first zone until they have forgotten its last stream.
+its offsets, so it keeps its first zone until they and their unions have forgotten its last stream.
 """
 
 from __future__ import annotations
@@ -12,13 +12,24 @@ from activebroker.core.encoding import encoded
 from activebroker.directory.records.format import ZONE
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.topology.channels import Derived, Root
-from activebroker.directory.topology.zones import zone_of
+from activebroker.directory.topology.roles import ZoneBranch
+from activebroker.directory.topology.zones import is_zone_shard, zone_of
 
 
 def shards_of(context: DirectoryContext, root: Root) -> list[Derived]:
     """Return the open shards of zones that a channel's suppliers feed."""
     children = context.graph.children(root)
-    return [each for each in children if each.shard and each.shard.zones and not each.closed]
+    return [each for each in children if is_zone_shard(each) and not each.closed]
+
+
+def steps_of(context: DirectoryContext, root: Root) -> list[Derived]:
+    """Return the open steps that depend on the zones of a channel's suppliers: all shards of zones,
+    their branches and their unions."""
+    steps = shards_of(context, root)
+    for step in steps:
+        children = (each for each in context.graph.children(step) if not each.closed)
+        steps += (each for each in children if is_zone_shard(each) or isinstance(each, ZoneBranch))
+    return [*steps, *{each.whole: None for each in steps if isinstance(each, ZoneBranch)}]
 
 
 def shard_added(context: DirectoryContext, shard: Derived) -> None:

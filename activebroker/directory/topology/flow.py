@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from functools import reduce
 
 from activebroker.core.names import member_of
-from activebroker.directory.topology.channels import Channel, Derived, PlacedInlet, Relay
+from activebroker.directory.topology.channels import Channel, Derived, Junction, PlacedInlet, Relay
 from activebroker.directory.topology.parts import SUPPLIER, PlacedOutlet
-from activebroker.directory.topology.roles import Partitioner
+from activebroker.directory.topology.roles import Partitioner, ZoneBranch
 from activebroker.protocol.history import SpoolAnswer
 from activebroker.protocol.specs import NOWHERE, FlowSpec, Offsets, Since, later, of_suppliers
 from activebroker.runners.partitioned.shard import Shard
@@ -71,7 +71,7 @@ class PlacedFlow:
             self.inlet.node,
             self.inlet.interest,
             after,
-            since or {},
+            self._own(since or {}),
             self.outlet.supplier,
             self.inlet.subscriber,
             self.inlet.recovers,
@@ -96,6 +96,17 @@ class PlacedFlow:
             siblings=self.channel.has_siblings,
             at_suppliers=isinstance(self.channel, Derived) and _is_at_suppliers(self.channel),
         )
+
+    def _own(self, offsets: Offsets) -> Offsets:
+        """Return a subscriber's offsets without the streams of other zones' branches, which the
+        outlet would wait for ever to repeat. Its node cannot tell them by their names."""
+        channel, id = self.channel, self.outlet.id
+        if isinstance(channel, Junction):
+            owners = (each for each in channel.branches if id in each.outlets or id in each.left)
+            channel = next(owners, channel)
+        if not isinstance(channel, ZoneBranch):
+            return offsets
+        return {name: at for name, at in offsets.items() if channel.may_emit(name)}
 
     @property
     def rereads(self) -> bool:

@@ -44,7 +44,7 @@ def _taken(graph: Graph, channel: Derived) -> Offsets:
     """Return lower bounds for a filter's input offsets: where its output is beyond its checkpoint,
     it has taken at least one more event."""
     inputs, prefix = inputs_of(channel), channel.prefix
-    own = (name for name in unrepeated(graph, channel) if name.startswith(prefix))
+    own = (name for name in unrepeated(graph, channel) if channel.may_emit(name))
     names = (name.removeprefix(prefix) for name in own)
     before = {name: inputs.get(name, NOWHERE) for name in names}
     return {name: (stream, count + 1) for name, (stream, count) in before.items()}

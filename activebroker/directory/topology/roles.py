@@ -17,6 +17,7 @@ from typing import TypeGuard
 from msgspec.structs import fields, replace
 
 from activebroker.core.errors import AccessDenied, PayloadRefused
+from activebroker.core.streams import replay_suffix, suffix_of
 from activebroker.directory.topology.channels import Channel, Derived, Relay
 from activebroker.directory.topology.derivation import RoleSettings
 from activebroker.directory.topology.parts import PlacedStage
@@ -331,6 +332,28 @@ class UnionBranch(JoinBranch):
     """Asks its parent for what the subscribers of its union want."""
 
     needs_all = ""
+
+
+@dataclass(slots=True, eq=False)
+class ZoneBranch(UnionBranch):
+    """Feeds the union of a step's zone shards with the events of one shard. It keeps the names of
+    the streams, since each supplier belongs to one shard."""
+
+    @property
+    def prefix(self) -> str:
+        return ""
+
+    def serves(self, stream: str) -> bool:
+        return self.parent.serves(stream)
+
+    def may_emit(self, stream: str) -> bool:
+        if not (suffix := suffix_of(stream)):
+            return self.serves(stream)
+        # A shard replays its dead letters even if their supplier has another zone by now.
+        shard = self.parent
+        while isinstance(shard, Derived) and suffix != replay_suffix(shard.name):
+            shard = shard.parent
+        return isinstance(shard, Derived)
 
 
 @dataclass(slots=True, eq=False)

@@ -89,6 +89,10 @@ class StepStreams(RoleTraits):
         """The prefix that the step adds to the names of its output streams."""
         return ""
 
+    def may_emit(self, stream: str) -> bool:
+        """Whether a stream of a subscriber may be this step's, and not that of another branch."""
+        return stream.startswith(self.prefix)
+
     def output_name(self, supplier: str) -> str:
         """The name in the step's output of a supplier in its input."""
         return supplier

@@ -34,6 +34,10 @@ def zone_of(members: dict[str, Member], node: str) -> str:
     return members[node].zone if node in members else ""
 
 
+def is_zone_shard(channel: Channel) -> bool:
+    return isinstance(channel, Derived) and channel.shard is not None and bool(channel.shard.zones)
+
+
 def check_parent(shard: Shard | None, parent: Channel) -> None:
     """Raise InvalidFilter if a zone's shard could not get the events of only its suppliers."""
     if shard is None or not shard.zones:

@@ -216,7 +216,7 @@ class Comparison:
         typed = step if output is None else replace(step, type=describe(output))
         if why := why_unfit(self._running[step.name], typed, self._key):
             raise _Unfit(why)
-        if set(step.parents) & set(self._replaced):
+        if any(e in self._replaced and not self._keeps_streams(e) for e in step.parents):
             raise _Unfit("its parent is replaced")
         self._check_tables(step, old)
         upgrades = self._upgrades_of(recorded, old) if step.kind == "filter" else []
@@ -266,6 +266,14 @@ class Comparison:
             shards = "its shards move, the first " * (step.shard is not None)
             self._note("moved", step, f"{shards}from {_places(old)} to {_places(step)}")
         return step
+
+    def _keeps_streams(self, name: str) -> bool:
+        """Whether a replaced channel becomes the union of zone shards that are heirs. That
+        continues its streams, under their names."""
+        if name not in self._wanted or not (union := self._wanted[name].step).gathers:
+            return False
+        shard = self._wanted[union.parents[0]].step.shard
+        return bool(shard and shard.zones) and all(each in self._heirs for each in union.parents)
 
     def _shown(self, name: str) -> str:
         """Users know a shard by the name of the whole step."""

@@ -14,14 +14,16 @@ from activebroker.filters.event_time.operator import Operator
 from activebroker.protocol.pipelines import Step
 
 
-def why_together(recorded: Recorded) -> str:
-    """Why the first half of a window cannot have shards; empty if it can."""
+def why_together(recorded: Recorded, keeps_names: bool = False) -> str:
+    """Why the first half of a window cannot have shards; empty if it can. The union of zone shards
+    `keeps_names` of suppliers."""
     step, packed = recorded.step, recorded.packed
     assert packed is not None and isinstance(packed.filter, Operator)
     longest = f"{first_half(step.name)}/{MAX_KEY_GROUPS}of{MAX_KEY_GROUPS}"
+    named = packed.filter.watermark.suppliers
     reasons = {
         "it reads the past, with since=": step.since,
-        "it has partial=True and names its suppliers": packed.filter.watermark.suppliers,
+        "it has partial=True and names its suppliers": named and not keeps_names,
         "it has partial=True and too long a name": fitted(longest) != longest,
     }
     return next((why for why, applies in reasons.items() if applies), "")

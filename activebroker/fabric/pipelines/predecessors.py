@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
+from activebroker.core.names import first_half
 from activebroker.directory.topology.parts import SUPPLIER
 from activebroker.fabric.pipelines.recording import Recorded
 from activebroker.protocol.pipelines import READERS, PipelineInfo, Running, Step
@@ -98,7 +99,7 @@ class Predecessors:
             wanted = self._wanted.get(child if known is None else whole_name(known))
             if known is None and wanted is None:
                 return f"is read by {child!r}, which is no part of the pipeline"
-            if wanted is not None and name not in wanted.parents:
+            if wanted is not None and name not in (*wanted.parents, first_half(wanted.name)):
                 return f"stops feeding {wanted.name!r} in this revision: apply again to divide it"
         return ""
 

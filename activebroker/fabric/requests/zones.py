@@ -16,7 +16,6 @@ from activebroker.core.names import LONGEST_NAME, first_half, fitted
 from activebroker.directory.topology.parts import CONSUMER
 from activebroker.fabric.requests.derivation import Packed, Wanted, pack_union, request_channel
 from activebroker.fabric.session.membership import Described, Membership
-from activebroker.filters.event_time.operator import Operator
 from activebroker.protocol.pipelines import PipelineInfo
 from activebroker.protocol.requests import ReadPipeline
 from activebroker.runners.partitioned.shard import Shard
@@ -26,7 +25,7 @@ from activebroker.shipping.upgrades.next_version import version_of
 def zone_features(packed: Packed, wanted: Wanted) -> list[Feature]:
     """Return `EACH_ZONE`, and those features of a step that the table of combinations compares
     with it."""
-    envelope, merging = (packed.partial or packed).envelope, packed.partial and packed.filter
+    envelope = (packed.partial or packed).envelope
     reads_past = any(each is not None for each in wanted.since.values())
     return present(
         {
@@ -39,7 +38,6 @@ def zone_features(packed: Packed, wanted: Wanted) -> list[Feature]:
             Feature.STOP_ON_ERROR: envelope.on_error == "stop",
             Feature.SINCE: reads_past or wanted.backfill,
             Feature.SWITCH: wanted.gated,
-            Feature.NAMED_SUPPLIERS: isinstance(merging, Operator) and merging.watermark.suppliers,
         }
     )
 

@@ -63,6 +63,7 @@ from activebroker.protocol.roles import (
     LogRole,
     RelayRole,
 )
+from activebroker.protocol.roles import BranchRole
 from activebroker.protocol.specs import NOWHERE, UNPLACED, FlowSpec, Offset, Offsets, later
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.stops import ReplayEnded
@@ -72,6 +73,8 @@ from activebroker.runners.loans import is_results
 OnLength = Callable[[tuple[int, bool] | None], None]
 
 HANDOVER_MEMORY = 60.0  # seconds, within which a node finds that it has lost its fabric
+
+_ZONE_BRANCH = BranchRole("")
 
 
 @dataclass(frozen=True, slots=True)
@@ -593,13 +596,25 @@ class Outlets:
         if (stage := plane.stages.built.get(id)) is not None and (prefix := stage.prefix):
             # A branch or a key group would never forget the streams of the others.
             upto = {n: at for n, at in upto.items() if n.startswith(prefix) or suffix_of(n)}
+        upto = self._without_other_zones(id, body.subscriber, upto)
         outlet.acknowledge(body.subscriber, upto, body.ended)
+
+    def _without_other_zones(self, outlet_id: int, subscriber: str, offsets: Offsets) -> Offsets:
+        """Return a subscriber's offsets; at the branch of a zone, only those of the streams that
+        the outlet has sent or has to repeat."""
+        stage = self._plane.stages.built.get(outlet_id)
+        if stage is None or stage.spec.role != _ZONE_BRANCH:
+            return offsets
+        outlet = self._plane.outlets[outlet_id]
+        due = outlet.subscribers[subscriber].since if subscriber in outlet.subscribers else {}
+        return {name: at for name, at in offsets.items() if name in outlet.offsets or name in due}
 
     def _rewind(self, outlet_id: int, flow_id: int, since: Offsets) -> None:
         """Begin a flow once more, with what is retained for its subscriber after `since`."""
         outlet = self._plane.outlets.get(outlet_id)
         if outlet is not None and outlet.served_by(flow_id) is not None:
             spec = outlet.flows[flow_id].spec
+            since = self._without_other_zones(outlet_id, spec.subscriber, since)
             self.open_flow(structs.replace(spec, after=(), since=since, resumes=True), retains=True)
 
     def _wait_if_blocked(self, outlet: Outlet) -> None:

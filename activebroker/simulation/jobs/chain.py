@@ -286,11 +286,6 @@ class Chain:
         body = Derive(names[0], shards[0].whole, union.envelope, at, "", lease, gathers=True)
         yield from self.add(replace(body, branches=union.branches))
 
-    @property
-    def zone_shards(self) -> list[Shard]:
-        """Those of all links in each zone."""
-        return [shard for link in self.links if link.in_zones for shard in self._in_zones(link)]
-
     def _in_zones(self, link: Link) -> list[Shard]:
         name, zones = first_half(link.kind) if link.partial else link.kind, tuple(self._zones)
         return [Shard(name, number, len(zones), zones=zones) for number in range(len(zones))]

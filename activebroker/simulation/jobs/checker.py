@@ -211,8 +211,6 @@ class Checker:
         """Without the name of a shard, which the union of the shards puts before it."""
         for shard in self._chain.shards:
             supplier = supplier.removeprefix(f"{shard.name}/")
-        for shard in self._chain.zone_shards:
-            supplier = supplier.replace(f"{shard.name}/", "")
         return supplier
 
     def _own(self, supplier: str, reading: Reading) -> str:

@@ -23,11 +23,7 @@ def with_zones(scenario: Scenario) -> Scenario:
         links.insert(0, Link(rng.choice(spare), rng.randrange(64)))
         count = 1
     count += count < len(links) and links[count].partial
-    for depth, link in enumerate(links):
-        # Downstream of the union, a supplier's name depends on its zone.
-        links[depth] = replace(link, declares=False, late="event" if link.idles else link.late)
-        if depth < count:
-            links[depth] = replace(links[depth], in_zones=True, at_supplier=False, halves=0)
+    links[:count] = (replace(e, in_zones=True, at_supplier=False, halves=0) for e in links[:count])
     steps, turn = list(scenario.steps), 12 * options.slowest + 0.02
     times = [each.at for each in scenario.faults] + [rng.choice(steps).at]
     for _ in range(rng.choice((0, 1, 2, 3))):

@@ -44,7 +44,7 @@ class Zoned(Scene):
         return [flow.outlet.supplier for flow in self.directory.graph.flows_to(shard.name)]
 
     def check(self):
-        assert self.sink.of(f"{CENTRAL.name}/C") == self.sink.of(f"{REMOTE.name}/R") == COUNTED
+        assert self.sink.of("C") == self.sink.of("R") == COUNTED
         assert len(self.sink.traces) == 2 * len(COUNTED)
 
 
@@ -107,6 +107,48 @@ def test_a_supplier_keeps_its_shard_in_another_zone_until_its_stream_is_forgotte
     assert scene.derived(REMOTE.name).root.supplier_zones == {"C": ""}
     scene.supplier("west", "R")
     assert scene.feeders(CENTRAL) == ["C", "R"]
+
+
+def test_a_supplier_that_was_forgotten_has_its_name_in_another_zone():
+    scene = Zoned(forgets=True)
+    for host in "west", "south":
+        scene.publish()
+        scene.publish()
+        scene.close_supplier(scene.remote)
+        scene.net.run_for(200)
+        assert scene.derived("count").checkpoint.inputs.keys() == {"C"}
+        scene.remote = scene.supplier(host, "R")
+    assert scene.feeders(REMOTE) == ["R"]
+    assert len(scene.sink.of("R")) == len(scene.sink.of("C")) == 8
+
+
+def test_a_supplier_keeps_its_zone_until_the_union_has_forgotten_its_stream():
+    scene = Zoned(forgets=True)
+    scene.subscribe("south", "count")
+    scene.publish()
+    scene.net.kill("south")  # the union keeps its offsets for an absent subscription
+    scene.close_supplier(scene.remote)
+    scene.net.run_for(200)
+    assert "R" not in scene.derived(REMOTE.name).checkpoint.inputs
+    assert "R" in scene.derived("count").checkpoint.inputs
+    assert "R" in scene.derived(REMOTE.name).root.supplier_zones
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_recovered_branch_has_offsets_only_for_the_suppliers_of_its_zone(seed):
+    scene = Zoned(seed)
+    scene.move("count", "dallas")
+    scene.publish(5)
+    scene.publish(0.03 * seed)
+    scene.net.kill("dallas")
+    scene.net.run_for(FOUND_LOST)
+    scene.publish(5)
+    for branch, own in zip(scene.derived("count").branches, "CR", strict=True):
+        (placed,) = branch.outlets.values()
+        union = scene.host(placed.node).node.plane.outlets[placed.id].subscribers["count"]
+        assert {*union.since, *union.acknowledged} == {own}
+    scene.finish(scene.sink)
+    scene.check()
 
 
 def test_a_supplier_returns_to_its_state_from_another_zone_after_a_restart(monkeypatch):
