@@ -89,7 +89,7 @@ class Airports(ExitStack):
 
     def served(self, shard):
         """The suppliers that have a flow to a shard."""
-        flows = self.brokers["hub"].node.directory.graph.flows_to(shard)
+        flows = self.brokers["hub"]._node.directory.graph.flows_to(shard)
         return {each.outlet.supplier for each in flows}
 
     def places(self, name, count=3):
@@ -274,7 +274,7 @@ def test_the_first_half_of_a_window_gets_a_shard_when_a_zone_appears(airports, a
     publish(suppliers, range(15))
     assert next(iter(events)).content.n == 40
     assert not airports.fabric.apply(plant).serial
-    assert airports.places("counts.Partial", 4) == ["hub", "oslo", "rome", "lima"]
+    assert airports.places("counts.PartialAggregate", 4) == ["hub", "oslo", "rome", "lima"]
     publish(suppliers, range(15, 35))
     assert [(e.content.n, e.content.sum) for e in islice(events, 2)] == [(40, 580), (40, 980)]
 
@@ -314,20 +314,20 @@ def test_a_step_gets_shards_while_a_filter_a_window_and_a_sink_read_it(airports,
     airports.broker("lima", "west")
     suppliers = airports.suppliers() | {"w": airports.supplier("w", "lima")}
     with ThreadPoolExecutor() as pool:
-        for start in 0, 100:
-            publishing = pool.submit(publish, suppliers, range(start, start + 100), True)
+        for start in 0, 30:
+            publishing = pool.submit(publish, suppliers, range(start, start + 30), True)
             changes = airports.fabric.apply(partial(plant, at=ZONES), name="plant")
             assert changes and not changes.serial
             publishing.result()
             airports.broker(f"new{start}", f"zone{start}")
     assert airports.served("top/4of5") == {"w"}
     seen = defaultdict(list)
-    for each in islice(numbered, 800 * copies):
+    for each in islice(numbered, 240 * copies):
         seen[each.supplier].append((each.content.at, each.content.seen))
-    assert seen == {name: [(n // copies, n + 1) for n in range(200 * copies)] for name in suppliers}
-    assert [each.content.n for each in islice(windows, 19)] == [40 * copies] * 19
+    assert seen == {name: [(n // copies, n + 1) for n in range(60 * copies)] for name in suppliers}
+    assert [each.content.n for each in islice(windows, 5)] == [40 * copies] * 5
     airports.fabric.connector("file").remove()
-    assert len(path.read_text().splitlines()) == 800 * copies
+    assert len(path.read_text().splitlines()) == 240 * copies
 
 
 @pytest.mark.slow

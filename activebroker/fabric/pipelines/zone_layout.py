@@ -133,7 +133,9 @@ class ZoneLayout:
     def _why_bound(self, name: str, parent: str) -> str:
         """Why a step cannot change to a new union of its parent's shards; empty if it can."""
         olds = [each.step for each in self._running(name)]
-        if any(parent not in e.parents for e in olds) or (not olds and any(self._running_below(name))):
+        if any(parent not in e.parents for e in olds) or (
+            not olds and any(self._running_below(name))
+        ):
             return "gets another parent in this revision: apply again to divide it"
         if any(each.at == SUPPLIER or each.partial or each.partitioning for each in olds):
             return "runs beside it, in two halves or on key groups"

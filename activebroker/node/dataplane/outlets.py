@@ -60,10 +60,10 @@ from activebroker.protocol.flows import (
 )
 from activebroker.protocol.numbered import is_batch, is_numbered
 from activebroker.protocol.roles import (
+    BranchRole,
     LogRole,
     RelayRole,
 )
-from activebroker.protocol.roles import BranchRole
 from activebroker.protocol.specs import NOWHERE, UNPLACED, FlowSpec, Offset, Offsets, later
 from activebroker.protocol.stage_spec import StageSpec
 from activebroker.protocol.stops import ReplayEnded

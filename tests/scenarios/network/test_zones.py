@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from scene_for_tests import COUNTED, FOUND_LOST, Scene
 
 from activebroker.directory.records.format import ZONE
+from activebroker.directory.streams.ended_streams import reader_lost
 from activebroker.directory.topology.zones import zone_of
 from activebroker.filters.filter import Union
 from activebroker.protocol.requests import Derive, OpenSupplier
@@ -124,9 +125,8 @@ def test_a_supplier_that_was_forgotten_has_its_name_in_another_zone():
 
 def test_a_supplier_keeps_its_zone_until_the_union_has_forgotten_its_stream():
     scene = Zoned(forgets=True)
-    scene.subscribe("south", "count")
     scene.publish()
-    scene.net.kill("south")  # the union keeps its offsets for an absent subscription
+    reader_lost(scene.directory.context, scene.derived("count"), 7)  # so the union has to wait
     scene.close_supplier(scene.remote)
     scene.net.run_for(200)
     assert "R" not in scene.derived(REMOTE.name).checkpoint.inputs
