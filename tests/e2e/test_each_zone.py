@@ -326,7 +326,7 @@ def test_a_step_gets_shards_while_a_filter_a_window_and_a_sink_read_it(airports,
         seen[each.supplier].append((each.content.at, each.content.seen))
     assert seen == {name: [(n // copies, n + 1) for n in range(60 * copies)] for name in suppliers}
     assert [each.content.n for each in islice(windows, 5)] == [40 * copies] * 5
-    airports.fabric.connector("file").remove()
+    airports.fabric.connector("file").close()
     assert len(path.read_text().splitlines()) == 240 * copies
 
 
