@@ -16,6 +16,8 @@ here only asks for such moves:
   key groups and shards over a list of places.
 - `evacuation.py` empties a broker that is stopping, and `relief.py` takes work off a supplier that
   cannot keep up.
+- `automatic.py` places the steps of pipelines with `Auto`, and names its own helpers.
+- `followers.py` completes a move that has taken filters along.
 
 `state_precopy.py` copies a large state before a move. `loans.py` lends filters to small devices,
 `offers.py` connects suppliers whose offers had excluded a subscriber, and `leases.py` ends the
