@@ -48,8 +48,8 @@ class Record(NamedTuple):
 def copied_by_function(function: object, content: Content, many: bool) -> Record | None:
     """Return what all results of a `Mapper`'s function have in common; None if that is unknown."""
     position = 0
-    if isinstance(function, partial) and type(function) is partial:
-        function, position = function.func, len(function.args)
+    if type(function) is partial:
+        position, function = len(function.args), function.func
     if isinstance(function, MethodType):
         function, position = function.__func__, position + 1
     elif not isinstance(function, FunctionType):

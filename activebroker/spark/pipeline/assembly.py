@@ -116,6 +116,7 @@ class Assembly:
         links = tuple(each.link for each in steps)
         reader = _reader_of(pending.type) if first is None else first.link
         sent = narrowed and narrowed.predicate
+        paths: dict[tuple[object, ...], str]
         paths = {(id(before), sent, *links[: n + 1]): each.name for n, each in enumerate(links)}
         paths[id(before), names, first and first.predicate] = source
         counted = frozenset(paths[each] for each in paths.keys() & self._counted)
