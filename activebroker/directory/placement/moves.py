@@ -57,7 +57,13 @@ from activebroker.directory.topology.parts import (
 )
 from activebroker.directory.topology.pools import pool_with
 from activebroker.directory.topology.recovery_records import NoCheckpoint, Refusals
-from activebroker.directory.topology.roles import Log, Partitioned, Sink, is_store_log
+from activebroker.directory.topology.roles import (
+    Log,
+    PartialAggregator,
+    Partitioned,
+    Sink,
+    is_store_log,
+)
 from activebroker.directory.topology.spools import (
     HAS_SMALL_DEVICES,
     has_small_devices,
@@ -188,7 +194,8 @@ class MoveCoordinator:
             return
         if (
             body.to == SUPPLIER
-            and type(channel) is Derived
+            and isinstance(channel, Derived)
+            and type(channel) in (Derived, PartialAggregator)
             and channel.at != SUPPLIER
             and has_small_devices(channel.parent)
         ):

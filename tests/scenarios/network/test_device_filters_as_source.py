@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from fleet_for_tests import PORTS, Fleet, contents
 
-from activebroker.core.errors import ApplyFailed, InvalidFilter, UnknownPlace
+from activebroker.core.errors import DeadlineExceeded, InvalidFilter, UnknownPlace
 from activebroker.directory.placement.loans import explained
 from activebroker.events import JSON
 from activebroker.filters import FIFOFilter, KeyedFilter
@@ -192,7 +192,7 @@ def test_only_results_leave_a_device_that_runs_the_filter(fleet_of):
     total, device = running(fleet := fleet_of())
     settle(fleet, device, *[9] * 30)
     assert (got(total), device.sent_bytes) == ([108, 207], 0)
-    assert "1 of them run it" in explained(fleet.derived("total"))
+    assert "1 of them run it" in explained(fleet.directory.context, fleet.derived("total"))
     fleet.finish()
     assert got(total) == [108, 207, -270] and not fleet.gaps()
 
@@ -248,8 +248,8 @@ def test_an_upgrade_that_a_held_state_could_not_follow_is_refused(fleet_of):
     assert got(total) == [100, 200]
 
 
-def test_a_pipeline_does_not_change_a_held_filter_together_with_another(fleet_of):
-    _, device = running(fleet := fleet_of())
+def test_a_pipeline_changes_a_held_filter_with_another_only_when_it_is_back(fleet_of):
+    total, device = running(fleet := fleet_of())
     fleet.step("other", Total, "dallas")
     settle(fleet, device, 90)
     names, upgrades = ("total", "other"), []
@@ -257,15 +257,22 @@ def test_a_pipeline_does_not_change_a_held_filter_together_with_another(fleet_of
         new = pack_successor(fleet.derived(name).envelope, Tenfold, None, [("j", JSON)], key=KEY)
         upgrades.append(Reconfigure(name, new.envelope, "north", 10.0, True))
     steps = tuple(e.step for e in fleet.ask("north", ReadPipeline("p", names)).running.values())
-    with pytest.raises(ApplyFailed, match="small devices run it"):
-        fleet.ask("north", ApplyPipeline(Revision("p", 1, steps), "north", 10.0, tuple(upgrades)))
+    apply = ApplyPipeline(Revision("p", 1, steps), "north", 10.0, tuple(upgrades))
+    with pytest.raises(DeadlineExceeded, match="Device 'a' runs 'total'"):
+        fleet.ask("north", apply)
+    settle(fleet, device, 1)
+    fleet.ask("north", apply)
+    settle(fleet, device, 1)
+    assert got(total) == [101]
 
 
 def test_the_broker_gets_the_event_on_which_the_filter_raises(fleet_of):
     inverse, device = running(fleet := fleet_of(), Inverse)
     settle(fleet, device, 1, 0, 2)
     assert contents(inverse) == [{"count": 1, "inverse": 12}, {"count": 3, "inverse": 6}]
-    assert not held(device) and "at event 1, ZeroDivisionError" in explained(fleet.derived("total"))
+    assert not held(device) and "at event 1, ZeroDivisionError" in explained(
+        fleet.directory.context, fleet.derived("total")
+    )
     fleet.net.run_for(30)
     settle(fleet, device, 3)
     assert held(device) and contents(inverse)[-1] == {"count": 4, "inverse": 4}
@@ -421,7 +428,9 @@ def test_a_state_that_a_migration_fails_on_waits_for_the_next_upgrade(fleet_of):
     device.publish(2)
     fleet.net.run_for(60)
     assert "KeyError: 'totl'" in device.uplink.waits_for
-    assert "KeyError: 'totl'" in explained(fleet.derived("total")) and not got(total)
+    assert "KeyError: 'totl'" in explained(
+        fleet.directory.context, fleet.derived("total")
+    ) and not got(total)
     upgrade(fleet, Tenfold, lambda state: {"total": state["total"] + 1})
     settle(fleet, device)
     assert (got(total), fleet.gaps()) == ([111], [])
@@ -459,11 +468,13 @@ def test_a_device_that_cannot_load_a_filter_says_so(fleet_of, monkeypatch):
     def fail(*_):
         raise ModuleNotFoundError("No module named 'audioop'")
 
-    monkeypatch.setattr("activebroker.filters.source.runner.SourceRunner", fail)
+    monkeypatch.setattr("activebroker.filters.source.chain.SourceRunner", fail)
     fleet = fleet_of()
     total, device = fleet.step("total", Total, "supplier"), fleet.add("a")
     fleet.net.run_for(5)
     settle(fleet, device, 100)
     assert (got(total), held(device)) == ([100], [])
-    assert "No module named 'audioop'" in (why := explained(fleet.derived("total")))
+    assert "No module named 'audioop'" in (
+        why := explained(fleet.directory.context, fleet.derived("total"))
+    )
     assert "of them run it" not in why
