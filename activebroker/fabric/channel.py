@@ -16,6 +16,7 @@ from activebroker.events.match import Match, match_type
 from activebroker.fabric.actor_place import ActorPlace
 from activebroker.fabric.backfill import Home
 from activebroker.fabric.dead_letters import DeadLetters
+from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.endpoints import Endpoints
 from activebroker.fabric.filter_handle import FilterHandle, move_filter
 from activebroker.fabric.letter_sinks import send_all_fields
@@ -30,6 +31,7 @@ from activebroker.fabric.requests.logs import request_log
 from activebroker.fabric.requests.partitioning import partitioning_of
 from activebroker.fabric.requests.since import Since, Until, position_of
 from activebroker.fabric.requests.upgrade import Upgrades
+from activebroker.fabric.requests.zones import request_in_zones
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.stream_join import derive_from
@@ -60,6 +62,7 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.specs import LogSpec, Ordering
 from activebroker.shipping.analysis.predicates import analyse
+from activebroker.shipping.analysis.siblings import for_pushdown
 from activebroker.shipping.each import pack_each
 from activebroker.shipping.envelopes.lineage import Fields
 from activebroker.shipping.filter_spec import FilterSpec
@@ -145,7 +148,7 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         self,
         filter: object,
         *,
-        at: str | SparkPlace | ActorPlace | Sequence[str] = "supplier",
+        at: str | SparkPlace | ActorPlace | EachZone | Sequence[str] = "supplier",
         name: str | None = None,
         keep: bool = False,
         lease: float | None = None,
@@ -168,7 +171,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         RayPlace, or a SparkPlace; "spark" is SparkPlace(). If a process cannot run the filter at
         "supplier", it runs in this process, or at the next place that can. On a channel with causal
         order, "supplier" is the place of its sequencer. A window or a pattern needs the events of
-        all suppliers, so for these "supplier" means "consumer".
+        all suppliers, so for these "supplier" means "consumer". With `EachZone()`, each supplier's
+        instance runs at a broker of that supplier's zone.
 
         Several brokers in a list, or the actors of a RayPlace, share the work: a KeyedFilter is
         partitioned by key and a stateless one by rows, into a fixed number of key `groups`. By
@@ -311,7 +315,10 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
 
         The type of the results is `output`, or else the function's return annotation, or else the
         class that it evidently returns, or else `Json`. A result of another type is a dead letter.
-        The other `options` and the errors are those of `derive` and `Map`.
+
+        `pure=True` promises that the function has no state and no effects. Conditions on the fields
+        that it copies then go upstream, and it does not run for results that nobody wants. The
+        other `options` and the errors are those of `derive` and `Map`.
         """
         return self._transform(Map, function, output=output, **options)
 
@@ -428,7 +435,11 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         return channel
 
     def _deploy(self, packed: Packed, wanted: Wanted) -> Channel:
-        if wanted.backfill is None:
+        if all(since is None for since in wanted.since.values()):
+            key = self._membership.signing_key
+            envelope = for_pushdown(packed.envelope, packed.filter, packed.output, key)
+            packed = packed._replace(envelope=envelope)
+        if wanted.backfill is None or isinstance(wanted.at, EachZone):
             return self._request(packed, wanted)
         backfills, replays = self._membership.backfills, wanted.since.get(self.name) is not None
         if replays:
@@ -453,7 +464,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         return channel
 
     def _request(self, packed: Packed, wanted: Wanted) -> Channel:
-        known = request_channel(self._membership, self.name, packed, wanted)
+        request = request_in_zones if isinstance(wanted.at, EachZone) else request_channel
+        known = request(self._membership, self.name, packed, wanted)
         channel = Channel._of(self._membership, known, packed.extraction)
         channel._adopt(packed, known.needs_code)
         return channel

@@ -138,6 +138,14 @@ ADDITIONS: dict[str, Added] = {
     "OldToken": Added(TOKENS, ignorable=True),
     "Invited.replaced": Added(TOKENS, ignorable=True),
     "Member.key": Added(TOKENS, ignorable=True),
+    #
+    # Each zone
+    "Shard.zones": Added(PLACEMENT),
+    "PipelineInfo.zones": Added(PLACEMENT, ignorable=True),
+    #
+    # Pure filters
+    "Findings.copied": Added(PLACEMENT, ignorable=True),
+    "CopiedFields": Added(PLACEMENT, ignorable=True),
 }
 
 

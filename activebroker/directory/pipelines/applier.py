@@ -73,6 +73,7 @@ from activebroker.directory.topology.names import (
 from activebroker.directory.topology.parts import CONSUMER, FIXED_PLACES, SUPPLIER
 from activebroker.directory.topology.roles import Keeper, Log, Sink
 from activebroker.directory.topology.spools import has_small_devices
+from activebroker.directory.topology.zones import brokers_by_zone, check_parent
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.protocol.orders import Deploy, Undeploy
 from activebroker.protocol.pipelines import READERS, PipelineInfo, Revision, Step
@@ -173,7 +174,9 @@ class Applier:
             is_dormant = any(map(self.upgrades.is_dormant, channel.steps))
             is_dormant |= bool(steps_ahead(channel))  # so its code is requested again
             found[channel.name] = replace(found[channel.name], dormant=is_dormant)
-        return PipelineInfo(summaries, last, asked, found, used_brokers(history, found.values()))
+        used = used_brokers(history, found.values())
+        zones = brokers_by_zone(self.context.members, self.context.me)
+        return PipelineInfo(summaries, last, asked, found, used, zones)
 
     def apply(self, body: ApplyPipeline) -> Change[None]:
         """Apply the next revision of a pipeline. A repeated request is recognised by its token.
@@ -241,7 +244,7 @@ class Applier:
                     yield from reconfigure(context, self.wiring, self.placement, own, self.upgrades)
                     context.recorder.declare(own.channel)
             else:
-                paused = self._in_cutover(body, new, removed)
+                paused = [*self._in_cutover(body, new, removed), *removed]
                 yield from self.automatic.gather(new, paused, body.patience)
                 yield from self._pause(body, new, places, removed, cutover, prepared)
         except ActiveBrokerError as error:
@@ -351,7 +354,7 @@ class Applier:
         coming = {step.name for step in added}
         for step in added:
             for parent in set(step.parents) - coming:
-                channel_named(graph, parent)
+                check_parent(step.shard, channel_named(graph, parent))
             readers = (e for e in graph.readers(step.name) if e not in removed)
             if not self._derived([step.name]) and any(e.whole.name not in own for e in readers):
                 check_name(graph, step.name)

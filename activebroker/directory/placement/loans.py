@@ -202,16 +202,10 @@ def offload(
     root = channel_named(context.graph, body.channel).root
     to = broker_named(context.members, body.to)
 
-    def displace(step: Derived) -> Change[None]:
-        if step.at != to and not step.closed:
-            for child in context.graph.children(step):
-                if child.at == SUPPLIER:
-                    yield from displace(child)
-            why = f"Device {body.supplier!r} has offloaded it."
-            yield from moves.displace(step, to, body.patience, why)
-
-    for chain in _offered(context, root, "", FORMAT).values():
-        yield from displace(chain[0])
+    why = f"Device {body.supplier!r} has offloaded it."
+    for first, *_ in _offered(context, root, "", FORMAT).values():
+        if first.at != to and not first.closed:
+            yield from moves.displace(first, to, body.patience, why)
 
 
 def _offered(
@@ -252,12 +246,13 @@ def _runs_at(context: DirectoryContext, step: Derived, supplier: str, format: in
 
 def _fed_by(context: DirectoryContext, channel: Channel, supplier: str) -> list[Derived]:
     """Return the steps that get a supplier's events from a channel."""
-    return [each for each in context.graph.children(channel) if not each.closed]
+    children = (each for each in context.graph.children(channel) if not each.closed)
+    return [each for each in children if not supplier or each.serves(supplier)]
 
 
 def _only_consumer(context: DirectoryContext, step: Derived, supplier: str) -> Derived | None:
     """Return the next step, unless anything else needs a supplier's events from a step."""
-    children = _fed_by(context, step, supplier)
+    children = [each for each in _fed_by(context, step, supplier) if not each.unfed]
     has_others = any(not isinstance(each.makes, Derived) for each in step.inlets.values())
     is_alone = len(children) == 1 and not (has_others or step.recovery.consumers.are_awaited)
     return children[0] if is_alone else None
@@ -270,7 +265,8 @@ def _obstacle(step: Derived) -> str:
         return (findings and findings.why_no_program) or "Derive it again, to give it its source."
     if type(step) not in (Derived, PartialAggregator):
         return "It is a part of another step."
-    if step.root.routing != DIRECT or definition.replay or definition.gated or step.shard:
+    is_hashed = step.shard and not step.shard.zones
+    if step.root.routing != DIRECT or definition.replay or definition.gated or is_hashed:
         return "Its events do not come straight from the devices, from its start on."
     return unfit(step.envelope)
 
