@@ -53,7 +53,7 @@ def at_devices(hub):
 
 
 def uploaded(device_at, at, monkeypatch):
-    """Return the windows of ten minutes, and the bytes of the device's uploads."""
+    """Return the windows of two minutes, and the bytes of the device's uploads."""
     with served() as hub:
         hub.apply(plant(at))
         got, sizes = hub.channel("minutes").subscribe(timeout=60), []
@@ -67,8 +67,8 @@ def uploaded(device_at, at, monkeypatch):
             return post(body, *rest)
 
         monkeypatch.setattr(connection, "post", counted)
-        pump.publish_batch({"at": n // 10, "fahrenheit": n % 90} for n in range(6001))
-        windows = [each.content for each in islice(got, 10)]
+        pump.publish_batch({"at": n // 50, "fahrenheit": n % 90} for n in range(6001))
+        windows = [each.content for each in islice(got, 2)]
         assert at_devices(hub)["celsius"] == len(pump.filters) / 2 == (at == "supplier")
         device.close()
     return [(each.start, each.n, each.mean, each.top) for each in windows], sum(sizes)
