@@ -61,7 +61,7 @@ def application(
         telemetry={"tracing": False, "metrics": False, "logs": False, "auto_configure": False},
     )
     app.state.options, app.state.sessions, app.state.ending = options, sessions, ending
-    app.state.watcher = Watcher()
+    app.state.watcher = Watcher(sessions.own)
     for each in ROUTES:
         app.include_router(each.router)
     for kind in (ActiveBrokerError, RequestValidationError, HTTPException, ClientDisconnect):

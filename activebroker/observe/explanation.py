@@ -59,8 +59,9 @@ def operator_explanation(
     return Group(*parts, "")
 
 
-def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType:
-    """What a derived channel forwards, where its filter was asked to run, and where it does."""
+def placement(channel: Channel, derivations: list[Derivation], advice: str = "") -> RenderableType:
+    """What a derived channel forwards, where its filter was asked to run, where it does, and why.
+    `advice` is that for its pipeline."""
     table = Table.grid(padding=(0, 2))
     at = [each for each in derivations if each.channel == channel.name]
     runs = ", ".join(f"{each.node!r}" for each in at) or "nowhere now"
@@ -76,8 +77,12 @@ def placement(channel: Channel, derivations: list[Derivation]) -> RenderableType
         table.add_row("fields sent", plain(", ".join(channel.fields) or "none"))
     if channel.pushed_keys:
         table.add_row("keys upstream", plain(channel.pushed_keys))
-    table.add_row("asked for", plain(channel.asked))
+    table.add_row("asked for", plain("Auto" if channel.placed else channel.asked))
     table.add_row("runs at", plain(f"{channel.at} ({runs})"))
+    if channel.placed:
+        table.add_row("why here", plain(channel.placed))
+    if advice:
+        table.add_row("advice", plain(advice, "yellow"))
     if channel.instead:
         table.add_row("why elsewhere", plain(channel.instead))
     if channel.serial:

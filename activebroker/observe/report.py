@@ -105,6 +105,9 @@ class Channel(msgspec.Struct, frozen=True):
     serial: str = ""  # why its pipeline has not divided it
     dead_letters: int = 0  # that it keeps
     at_devices: int = 0  # small devices that run its filter
+    pipeline: str = ""  # of which it is a step
+    placed: str = ""  # why `Auto` has it where it is
+    saves: float = 0.0  # the bytes a second that this keeps off slow links
 
     @property
     def shown_predicate(self) -> str:

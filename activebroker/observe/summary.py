@@ -12,11 +12,13 @@ from activebroker.core.names import is_port
 from activebroker.observe.catalogue import STAND_INS
 from activebroker.observe.cells import plain, table
 from activebroker.observe.devices import device_sums
+from activebroker.observe.places import automatic_steps, automatic_title
 from activebroker.observe.report import Channel, Report
 from activebroker.observe.times import duration, watermark
 from activebroker.runners.partitioned.part import MERGER, PARTITIONER
 
 MOST_ROWS = 15  # of each table
+MOST_REASONS = 5
 LONGEST_PREDICATE = 60
 
 
@@ -40,6 +42,7 @@ def summary(report: Report) -> RenderableType:
     parts = [
         *_brokers(report),
         *_channels(report),
+        *_automatic(report),
         *_first("Sources", ("name", "channel", "place", "state", ">records", ">lag"), sources),
         *_first("Consumer groups", ("name", "channel", ">members", ">lag"), groups),
         *_first("Event time", ("channel", "watermark", "waits for", ">waiting"), [*timed.values()]),
@@ -86,6 +89,11 @@ def _channels(report: Report) -> list[RenderableType]:
     return _first("Channels", headings, rows)
 
 
+def _automatic(report: Report) -> list[RenderableType]:
+    rows = [(each.name, each.placed) for each in automatic_steps(report.channels)]
+    return _first(automatic_title(report.channels), ("name", "why"), rows, MOST_REASONS)
+
+
 def _rates(report: Report) -> dict[str, float]:
     """Return the events a second that suppliers publish or filters forward, by channel."""
     roots = {each.name for each in report.channels if each.parent is None}
@@ -107,10 +115,10 @@ def _rates(report: Report) -> dict[str, float]:
 
 
 def _first(
-    title: str, headings: Iterable[str], rows: Sequence[tuple[str, ...]]
+    title: str, headings: Iterable[str], rows: Sequence[tuple[str, ...]], most: int = MOST_ROWS
 ) -> list[RenderableType]:
     """Return a table of the first rows; nothing if there are none."""
-    more = f": the first {MOST_ROWS} of {len(rows):,}" * (len(rows) > MOST_ROWS)
-    shown = table("", headings, rows[:MOST_ROWS])
+    more = f": the first {most} of {len(rows):,}" * (len(rows) > most)
+    shown = table("", headings, rows[:most])
     shown.box, shown.header_style = None, "dim"
     return [plain(title + more, "bold"), Padding.indent(shown, 1), ""] if rows else []

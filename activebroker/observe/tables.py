@@ -10,6 +10,7 @@ from rich.table import Table
 
 from activebroker.observe.cells import table
 from activebroker.observe.devices import device_table
+from activebroker.observe.places import automatic_steps, automatic_title
 from activebroker.observe.report import (
     Channel,
     Derivation,
@@ -55,6 +56,8 @@ def tables(report: Report) -> RenderableType:
         parts.append(table("Other versions of packages", ("channel", "node", "has"), differing))
     if instead := [channel for channel in report.channels if channel.instead]:
         parts.append(_instead(instead))
+    if placed := [(e.name, e.at, e.placed) for e in automatic_steps(report.channels)]:
+        parts.append(table(automatic_title(report.channels), ("channel", "place", "why"), placed))
     if answers := [
         (c.name, a.supplier, a.state, a.gap) for c in report.channels for a in c.answers
     ]:

@@ -46,7 +46,9 @@ def check_complete(output: str, code: int) -> None:
     assert "Half-way: OffTheMean has moved to atlanta." in output
     assert "JFK has handed its fan-out to dallas." in output
     assert output.count("│ equal ") == 5, output
-    assert "DIFFERENT" not in output
+    assert "DIFFER" not in output
+    assert re.search(r"BadTail has moved to EWR by itself\. .* saves [\d.,]+ [kM]B/s", output)
+    assert "before and after the move, equal those of pandas" in output
     sizes = re.findall(r"([\d.]+) MB (?:with no|with the|as sent)", " ".join(output.split()))
     whole, selected, sent = map(float, sizes)
     assert whole > selected >= sent > 0
@@ -56,7 +58,7 @@ def check_complete(output: str, code: int) -> None:
 
 def check_short(output: str) -> None:
     lines = output.splitlines()
-    assert len(lines) <= 24 and max(map(len, lines)) <= 100, output
+    assert len(lines) <= 26 and max(map(len, lines)) <= 100, output
 
 
 def interrupt_amid(process: "subprocess.Popen[str]") -> str:

@@ -9,6 +9,7 @@ from browser_for_tests import chromium
 from devices_for_tests import PlainDevice
 from http_for_tests import KEY, client, embedded, served
 from page_for_tests import Large, Numbered, Order, Shy, take
+from placed_for_tests import filming, short_timers, shrinking
 from playwright.sync_api import expect
 
 import activebroker as ab
@@ -330,3 +331,17 @@ def test_devices_are_listed_and_their_filter_is_drawn_at_them(browser, tmp_path)
         page.get_by_label("Find devices").fill("pump-1")
         expect(rows.locator("th")).to_have_text(["pump-1", "pump-10"])
         expect(rows.last).to_contain_text("10 kB")
+
+
+@pytest.mark.slow(ci=True)
+def test_advice_is_shown_and_then_what_auto_saves(browser):
+    step = "<img src=x onerror=alert(1)>"
+    with short_timers(), embedded(["hub"]) as fabric:
+        fabric.apply(shrinking(step), at="hub")
+        with filming(fabric, step), opened(browser, fabric.url) as page:
+            expect(page.locator(".advice")).to_contain_text(f"give '{step}' at='supplier'")
+            fabric.apply(shrinking(step), at=ab.Auto())
+            card(page, "filter .* at the suppliers.*auto · saves").click()
+            expect(page.locator(".placed")).to_contain_text("at its suppliers, which saves")
+            expect(page.locator(".figure", has_text="saved by Auto")).to_contain_text("kB/s")
+            expect(page.locator(".advice")).to_be_empty()

@@ -36,12 +36,15 @@ from activebroker.core.errors import (
 )
 from activebroker.core.escaping import CONTROL, visible
 from activebroker.events import ANY, EventType
+from activebroker.fabric import Fabric
 from activebroker.filters.event_time.operator import Inputs
 from activebroker.filters.transforms.map import Map
 from activebroker.filters.transforms.output_type import makes_contents
 from activebroker.observe import explanation, hops, placement, report, survey
 from activebroker.observe.cells import plain
 from activebroker.observe.explanation import operator_explanation
+from activebroker.observe.places import pipeline_places
+from activebroker.protocol.placement import ReadPlacement
 from activebroker.rules.loader import search_rules, source_roots
 from activebroker.shipping.analysis.predicates import analyse, extraction_of
 from activebroker.shipping.analysis.projection import as_sent
@@ -57,7 +60,7 @@ def explain(
             help="FILE.py:NAME or module:NAME of a filter class, an instance, or a predicate "
             "function; FILE.py or a module for all filter classes in it, and its function called "
             "rule; a folder for all filter classes and detection rules under it. With --fabric, "
-            "the name of a derived channel.",
+            "the name of a derived channel or of a pipeline.",
         ),
     ],
     event_type: Annotated[
@@ -103,8 +106,8 @@ def explain(
         str | None,
         typer.Option(
             metavar="ADDRESS",
-            help="tcp://HOST:PORT of any broker of a fabric: show a channel of it, and where its "
-            "filter runs.",
+            help="tcp://HOST:PORT of any broker of a fabric: show where a filter or a pipeline's "
+            "steps run, why, and a placement that would save many bytes.",
         ),
     ] = None,
     key: Key = None,
@@ -213,20 +216,42 @@ def _rows(
 def _explain_channel(name: str, address: str, key: str | None, as_json: bool) -> None:
     with visit("explain", address, key) as fabric:
         told = report(fabric.status(), at=time.time(), observer=fabric.node)
-    derived = {each.name: each for each in told.channels if each.filter is not None}
-    if (channel := derived.get(name)) is None:
-        raise UnknownChannel(f"There is no derived channel {name!r}." + suggestion(name, derived))
+        derived = {each.name: each for each in told.channels if each.filter is not None}
+        pipelines = {each.pipeline for each in told.channels if each.pipeline and not each.closed}
+        if (channel := derived.get(name)) is None and name not in pipelines:
+            hint = suggestion(name, [*derived, *pipelines])
+            raise UnknownChannel(
+                f"There is no derived channel {name!r}, nor a pipeline.{hint}"
+            )
+        advice = _advice(fabric, name if channel is None else channel.pipeline)
+    if channel is None:
+        steps = [each for each in derived.values() if each.pipeline == name and not each.closed]
+        if as_json:
+            _print_json([msgspec.to_builtins(each) | {"advice": advice} for each in steps])
+        else:
+            console().print(pipeline_places(name, steps, advice))
+        return
     shards = [each for each in told.channels if each.shard_of == name and not each.closed]
     if as_json:
-        _print_json([msgspec.to_builtins(each) for each in (channel, *shards)])
+        _print_json([msgspec.to_builtins(e) | {"advice": advice} for e in (channel, *shards)])
         return
     shown = next(iter(shards), channel)
-    console().print(placement(shown, told.derivations))
+    console().print(placement(shown, told.derivations, advice))
     if shards:
         places = Counter(each.at for each in shards)
         console().print(plain("  shards: " + ", ".join(f"{n} at {e!r}" for e, n in places.items())))
     if not shown.closed:
         console().print(hops(shown, told.channels))
+
+
+def _advice(fabric: Fabric, pipeline: str) -> str:
+    """Return a placement that would save much. If the fabric refuses to measure, say so."""
+    try:
+        found = fabric._membership.request(ReadPlacement(pipeline)) if pipeline else []
+    except ActiveBrokerError as error:
+        typer.echo(visible(f"Other placements were not compared: {error}"), err=True)
+        return ""
+    return "".join(each.advice for each in found)
 
 
 def _where(extraction: Extraction, input_type: EventType, dialect: str) -> str:

@@ -31,8 +31,9 @@ def demo(
     Three airports publish. Consumers derive channels at the supplier, in the consumer and on Spark,
     and a window and a pattern over all airports at brokers. Half-way, one filter moves to a broker
     on another node and an airport hands its fan-out to a broker. What each consumer got is compared
-    with a computation in pandas. With the whole year on Ray, the heavy filter then gains an actor
-    under load, and gives it back.
+    with a computation in pandas. Then a pipeline without any place moves its filter to the supplier
+    by itself, and says what that saves. With the whole year on Ray, the heavy filter also gains an
+    actor under load, and gives it back.
     The exit code is 1 where anything differs, or where a process is left behind.
     """
     try:

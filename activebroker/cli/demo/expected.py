@@ -29,6 +29,10 @@ def late_delta(frame: pd.DataFrame) -> pd.DataFrame:
     return frame.query("carrier == 'DL' and dep_delay > 60")
 
 
+def bad_tail(frame: pd.DataFrame) -> pd.DataFrame:
+    return frame[frame["tailnum"].str.count("[A-Za-z]") > 3]
+
+
 def off_the_mean(frame: pd.DataFrame, deviations: float = 2.0, warm_up: int = 30) -> pd.DataFrame:
     departed = frame[frame["dep_delay"].notna()]
     delays = departed.groupby(["origin", "dest"])["dep_delay"]

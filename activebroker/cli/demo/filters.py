@@ -27,6 +27,14 @@ class LateDelta(FIFOFilter):
             super().enqueue(event)
 
 
+class BadTail(FIFOFilter):
+    """Departures whose tail number has too many letters: a registration has N and up to two."""
+
+    def enqueue(self, event: Event) -> None:
+        if sum(each.isalpha() for each in event.content.tailnum or "") > 3:
+            super().enqueue(event)
+
+
 @dataclass(slots=True)
 class RunningMean:
     """Mean and variance of the values so far, by Welford's method."""

@@ -13,7 +13,7 @@ import pandas as pd
 from rich.console import Console
 
 from activebroker import Fabric
-from activebroker.cli.demo import cluster, expected, page, report, scaling
+from activebroker.cli.demo import automatic, cluster, expected, page, report, scaling
 from activebroker.cli.demo.backfill import backfill
 from activebroker.cli.demo.consumers import Consumer, gaps
 from activebroker.cli.demo.filters import (
@@ -105,6 +105,7 @@ class _Run:
         for consumer in self._consumers.values():
             consumer.join(QUIET)
         good = self._report(switch, details)
+        good &= automatic.place(self._setting.fabric, self._flights, self._say)
         if self._on_spark:
             good &= backfill(self._setting.fabric, self._flights, self._months, self._say)
         if self._on_ray and self._months == 12:

@@ -3,7 +3,7 @@
 import { predicate } from "./code.js";
 import { openDevices } from "./devices.js";
 import { h } from "./dom.js";
-import { amount, counted, passing, percent, placeName, predicateText, rate, whole } from "./format.js";
+import { amount, bytes, counted, passing, percent, placeName, predicateText, rate, whole } from "./format.js";
 import { icon } from "./icons.js";
 import { openGroup } from "./search.js";
 import { select, state } from "./state.js";
@@ -39,18 +39,20 @@ export function card(box, edge, outcomes, move) {
   const fed = edge ? `, sent ${predicateText(edge.predicate)}: ${rate(edge.sent_rate)} of ${rate(edge.offered_rate)}` : "";
   const gaps = node.gaps > 0 && counted(node.gaps, "gap");
   const problems = [gaps, node.failed && `${whole(node.failed)} failed`, node.trouble, edge && isPressed(edge) && "back-pressure"].filter(Boolean);
+  const auto = node.saves !== null && (node.saves ? `auto · saves ${bytes(node.saves)}/s` : "auto");
   const tag = move?.phase === "hand-over" ? h("span.tag.moving", "state + buffer")
     : outcomes.includes("undecided") ? h("span.tag.warning", "its code decides")
     : gaps ? h("span.tag.failure", node.failed ? `${gaps}, ${amount(node.failed)} failed` : gaps)
     : node.failed ? h("span.tag.failure", `${amount(node.failed)} failed`)
     : node.trouble ? h("span.tag.warning", node.waits ? "waiting" : "needs attention")
-    : box.isLast && edge && isPressed(edge) && h("span.tag.warning", "back-pressure");
+    : box.isLast && edge && isPressed(edge) ? h("span.tag.warning", "back-pressure")
+    : auto && h("span.tag.auto", { class: { saves: node.saves } }, auto);
   return h(`button.card.${node.kind}`, {
     key: box.id,
     class: { faded, moving: move, slim: box.isSlim },
     style: positioned(box),
     title: node.title === node.name ? node.name : `${node.name}: ${node.title}`,
-    "aria-label": [`${node.kind} ${node.name} at ${placeName(column)}${fed}`, ...problems].join(", "),
+    "aria-label": [`${node.kind} ${node.name} at ${placeName(column)}${fed}`, ...problems, auto].filter(Boolean).join(", "),
     "aria-pressed": isChosen,
     onclick: () => (isGroup ? openGroup(node) : select(node.id, node.kind === "filter" && state.tab)),
   }, icon(node.kind), h("span.lines", heading(node), h("small", caption(node, edge, column))), tag);

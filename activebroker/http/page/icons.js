@@ -22,6 +22,7 @@ const PATHS = {
   undecided: "M5.5 6a2.5 2.5 0 1 1 3.5 2.3c-.7.4-1 .8-1 1.5M8 12.5v.1",
   unreached: "M5 8h6",
   unknown: "M4 8h.1M8 8h.1M12 8h.1",
+  placement: "M8 14s4.5-4.2 4.5-7.5a4.5 4.5 0 0 0-9 0C3.5 9.8 8 14 8 14M8 5a1.5 1.5 0 1 0 .01 0",
   play: "M5 3.5v9L12.5 8z",
 };
 

@@ -5,6 +5,7 @@ import { predicate, pythonLines } from "./code.js";
 import { openDevices } from "./devices.js";
 import { h } from "./dom.js";
 import { bytes, passing, percent, placeName, rate, whole } from "./format.js";
+import { icon } from "./icons.js";
 import { asking, edgesInto, nodeOf, state } from "./state.js";
 import { isPressed } from "./wires.js";
 
@@ -20,6 +21,7 @@ export function overviewTab(node) {
     node.trouble && h("p.notice", node.trouble),
     edges.some(isPressed) && h("p.notice", "Back-pressure: it takes events more slowly than they come, and those above it wait."),
     rates(node, edges),
+    details?.placed.length > 0 && section("Placed automatically", details.placed.map((why) => h("p.placed", icon("placement"), why))),
     details?.gaps.length > 0 && section("Gaps", table(details.gaps.map(([time, text]) => [new Date(time * 1000).toLocaleString(), text]))),
     details?.actors && actors(details.actors),
     h("div", edges.map((edge, n) => applied(node, edge, details?.own[n], details?.why))),

@@ -2,7 +2,7 @@
 
 import { openDevices, openFindings } from "./devices.js";
 import { h } from "./dom.js";
-import { amount, percent, rate, whole } from "./format.js";
+import { amount, bytes, percent, rate, whole } from "./format.js";
 import { graph } from "./graph.js";
 import { icon } from "./icons.js";
 import { logOut, login } from "./login.js";
@@ -19,6 +19,8 @@ export function shell() {
   return h(".shell", { key: "shell", class: { stale: problem } },
     header(),
     h(".warnings", { role: "alert" }, problem ? h("p", `${problem} Trying again${overview ? "; these are the last numbers" : ""}.`) : overview?.findings.length > 0 && verdict(overview)),
+    h(".advice", { role: "status" }, Object.entries(overview?.advice ?? {}).map(([pipeline, text]) =>
+      h("p", { key: pipeline }, icon("placement"), h("span", h("b", `Pipeline ${pipeline} could send less`), text)))),
     h(".body",
       h("main", { "aria-label": "The fabric" },
         h(".area", { created: (area) => sizes.observe(area) },
@@ -47,6 +49,7 @@ function header() {
     h(".figures", overview?.nodes.length > 0 && [
       figure(rate(totals.published_rate), "published"),
       figure(totals.spared === null ? "–" : percent(totals.spared), "never sent", "Of all that suppliers could send to their subscribers, the share that predicates rule out"),
+      totals.saves > 0 && figure(`${bytes(totals.saves)}/s`, "saved by Auto", "The bytes that automatic placement keeps off slow links, compared with a central broker"),
       totals.devices > 0 && h("button.figure", { onclick: () => openDevices() }, h("b", whole(totals.devices)), h("span", totals.devices === 1 ? "device" : "devices")),
       plural(totals.filters, "filter"),
       plural(totals.consumers, "consumer"),

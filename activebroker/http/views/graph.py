@@ -56,6 +56,9 @@ class Node(BaseModel):
         default=False, description="A first subscriber would start its source or replay."
     )
     at_devices: int = Field(default=0, description="Small devices that run its filter.")
+    saves: float | None = Field(
+        default=None, description="Bytes a second, by its place; None unless Auto has placed it."
+    )
     feeders: list[Feeder] = Field(default=[], description="The first few.")
     more_feeders: int = 0
     pipeline: str = Field(default="", description="That has it, or a step below it.")
@@ -196,6 +199,7 @@ def node_of(vertex: Vertex) -> Node:
         gaps=vertex.gaps,
         trouble=vertex.trouble,
         waits=bool(channel.unstarted) or any(each.state == "waiting" for each in sources),
+        saves=vertex.saves if vertex.automatic else None,
         feeders=feeders,
         more_feeders=has_devices + len(sources) + len(suppliers) - len(feeders),
         pipeline=vertex.pipeline,

@@ -39,6 +39,7 @@ class Totals(BaseModel):
     consumers: int
     published_rate: float | None
     spared: float | None = Field(description="The share that the first predicates rule out.")
+    saves: float = Field(description="Bytes a second that Auto keeps off slow links.")
 
 
 class Move(BaseModel):
@@ -87,6 +88,7 @@ class Details(BaseModel):
     id: str
     at: str
     instead: str = Field(description="Why it is not at the place that was asked for.")
+    placed: list[str] = Field(description="Why Auto has it, or each of its parts, where it is.")
     own: list[str] = Field(description="Its own predicate, for each parent.")
     why: str = Field(description="Why it is sent no less.")
     fields: tuple[str, ...] | None = Field(description="That it is sent; None for all.")
@@ -120,6 +122,7 @@ class Overview(BaseModel):
     edges: list[Edge] = Field(description="From the top down.")
     moves: list[Move]
     details: Details | None
+    advice: dict[str, str] = Field(default={}, description="By pipeline, what would save much.")
 
 
 class Match(BaseModel):
@@ -207,6 +210,7 @@ def _totals(topology: Topology) -> Totals:
         consumers=counts["consumer"],
         published_rate=total(each.rate for each in topology.roots),
         spared=max(0, 1 - sum(each.sent_rate or 0 for each in hops) / offered) if offered else None,
+        saves=sum(each.saves for each in topology.vertices.values()),
     )
 
 
@@ -232,6 +236,7 @@ def _details(vertex: Vertex, pools: list[PoolStatus]) -> Details:
         id=vertex.id,
         at=channel.at if is_own else "",
         instead=channel.instead if is_own else "",
+        placed=[each.placed for each in vertex.automatic],
         own=[text_of(hop.own or hop.wants) for hop in vertex.into],
         why=channel.why if is_own else "",
         fields=channel.fields if is_own else None,

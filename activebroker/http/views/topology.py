@@ -63,6 +63,11 @@ class Vertex:
     rate: float | None = None  # of its own events
     cpu: float | None = None  # cores
     pipeline: str = ""  # the first that has it, or a step below it
+    automatic: list[ChannelStatus] = field(default_factory=list)  # its parts that `Auto` places
+
+    @property
+    def saves(self) -> float:
+        return sum(each.saves for each in self.automatic)
 
     @property
     def failed(self) -> int:
@@ -114,6 +119,9 @@ class Topology:
             _mark_pipeline(vertex, vertex.channel.pipeline)
         roots = (each for each in shown if each.kind == "channel")
         self.roots = sorted(roots, key=lambda e: (not e.pipeline, e.pipeline, e.id))
+        self.places: dict[str, set[tuple[str, str]]] = {}  # by pipeline, its steps with theirs
+        for step in (each for each in self._open.values() if each.pipeline):
+            self.places.setdefault(step.pipeline, set()).add((step.name, step.at))
         self.flows = self._count_flows(meter)
         self._count_stages(meter)
 
@@ -140,6 +148,7 @@ class Topology:
         nodes = [each.node for part in parts for each in part.stages if each.node]
         nodes = sorted({*nodes, *channel.supplier_nodes.values()})
         vertex = Vertex(f"channel {channel.name}", kind, channel, title, {}, nodes)
+        vertex.automatic = [each for each in parts if each.placed]
         self.vertices[vertex.id] = vertex
         self._whole.update(dict.fromkeys((each.name for each in parts), vertex))
         return vertex

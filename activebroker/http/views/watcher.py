@@ -12,6 +12,7 @@ from functools import partial
 
 from activebroker.fabric import Fabric
 from activebroker.http.sessions import Session
+from activebroker.http.views.adviser import Adviser
 from activebroker.http.views.meter import Meter
 from activebroker.http.views.overview import Overview, overview
 from activebroker.http.views.topology import Topology
@@ -26,12 +27,13 @@ TIMEOUT = 15.0
 class Watcher:
     """For the thread of the event loop. Nothing is read while no page asks."""
 
-    def __init__(self) -> None:
+    def __init__(self, own: Session) -> None:
         self._lock = asyncio.Lock()
         self._topology: Topology | None = None
         self._meter: Meter | None = None
         self._at = self._due = 0.0
         self._interval = SHORTEST
+        self._adviser = Adviser(own)
         self._views: dict[tuple[Topology, str], Overview] = {}
 
     def outdate(self) -> None:
@@ -52,7 +54,8 @@ class Watcher:
             view = await session.run(make) if self._interval > SHORTEST else make()
             if len(self._views) < VIEWS:
                 self._views[topology, focus] = view
-        return view.model_copy(update={"wait": max(0.0, self._due - time.monotonic())})
+        wait, advice = max(0.0, self._due - time.monotonic()), self._adviser.of(topology)
+        return view.model_copy(update={"wait": wait, "advice": advice})
 
     def _read(self, fabric: Fabric) -> Topology:
         status, now = fabric._membership.status(TIMEOUT), time.monotonic()

@@ -1,0 +1,63 @@
+"""The demo's pipeline without a place: `Auto` moves its step to the supplier, and says why."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Callable
+
+import pandas as pd
+
+from activebroker import Auto, Fabric
+from activebroker.cli.demo import expected
+from activebroker.cli.demo.consumers import Consumer
+from activebroker.cli.demo.filters import BadTail
+from activebroker.cli.demo.flights import Flight, days
+from activebroker.core.errors import DeadlineExceeded
+from activebroker.directory.topology.parts import SUPPLIER
+
+ORIGIN, CHANNEL, STEP = "EWR", "departures", "departures.BadTail"
+PACE = 0.1  # seconds for a day of flights
+PATIENCE = 60.0
+
+
+def audit(fabric: Fabric) -> None:
+    """The pipeline. Its filter has no predicate that could keep flights at the airport."""
+    fabric.channel(CHANNEL, Flight).derive(BadTail, name=STEP)
+
+
+def place(fabric: Fabric, flights: pd.DataFrame, say: Callable[[str], None]) -> bool:
+    """Repeat January until the step has moved. Returns whether its output equals that of pandas."""
+    fabric.apply(audit, at=Auto())
+    january, departures = days(ORIGIN, 1), fabric.channel(CHANNEL)
+    consumer, begun = Consumer(fabric.channel(STEP)), time.monotonic()
+    first = _placement(fabric)[0]
+    say(f"A pipeline without any at=: {BadTail.__name__} starts at {first}, and ab.Auto() watches.")
+    with departures.supplier(ORIGIN) as airport:
+        for day in itertools.cycle(january):
+            airport.publish_batch(day)
+            time.sleep(PACE)
+            consumer.check()
+            at, why, saves = _placement(fabric)
+            if at == SUPPLIER and saves:
+                break
+            if time.monotonic() - begun > PATIENCE:
+                raise DeadlineExceeded(f"{STEP} is at {at} after {PATIENCE:g} s. {why}")
+    say(f"{BadTail.__name__} has moved to {ORIGIN} by itself. {why}")
+    departures.close()
+    consumer.join(PATIENCE)
+    own = flights[(flights["supplier"] == ORIGIN) & (flights["month"] == 1)]
+    numbers = range(airport.published)
+    sent = own.iloc[[each % len(own) for each in numbers]].assign(seq=numbers)
+    is_good = expected.compare(expected.bad_tail(sent), consumer.frame()).good
+    verdict = "equal" if is_good else "DIFFER FROM"
+    say(
+        f"Its {consumer.seen:,} results, before and after the move, {verdict} those of pandas."
+    )
+    return is_good
+
+
+def _placement(fabric: Fabric) -> tuple[str, str, float]:
+    """Return the step's place, the reason for it, and the bytes a second that it saves."""
+    row = next(each for each in fabric.status()["channels"] if each["name"] == STEP)
+    return row["at"], row["placed"], row["saves"]
