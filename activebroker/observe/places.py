@@ -22,9 +22,20 @@ def automatic_title(channels: Sequence[Channel]) -> str:
     return "Placed automatically" + f", which saves {rate_text(saves)}" * bool(saves)
 
 
+def steps_of(pipeline: str, channels: Sequence[Channel]) -> list[Channel]:
+    """Return the filters of a pipeline; the partial part of a window comes before its merger."""
+    named = {each.name: each for each in channels if each.filter is not None and not each.closed}
+    found = []
+    for step in (each for each in named.values() if each.pipeline == pipeline):
+        part = named.get(step.parent or "")
+        is_own = part is not None and not part.pipeline and part.name.startswith(f"{step.name}.")
+        found += [part, step] if part and is_own else [step]
+    return found
+
+
 def pipeline_places(pipeline: str, steps: Sequence[Channel], advice: str) -> RenderableType:
     """Return a row for each step of a pipeline, and the placement that would save much."""
-    rows = [(e.name, e.at, e.placed or e.instead or "The pipeline has it there.") for e in steps]
+    rows = [(e.name, e.at, e.placed or e.instead or "It was placed by hand.") for e in steps]
     saves = sum(each.saves for each in steps)
     heading = f"Pipeline {pipeline}" + f": Auto saves {rate_text(saves)}" * bool(saves)
     shown = table("", ("step", "runs at", "why"), rows)

@@ -341,7 +341,7 @@ def test_advice_is_shown_and_then_what_auto_saves(browser):
         with filming(fabric, step), opened(browser, fabric.url) as page:
             expect(page.locator(".advice")).to_contain_text(f"give '{step}' at='supplier'")
             fabric.apply(shrinking(step), at=ab.Auto())
-            card(page, "filter .* at the suppliers.*auto · saves").click()
+            card(page, "filter .* at the suppliers.*saves").click()
             expect(page.locator(".placed")).to_contain_text("at its suppliers, which saves")
             expect(page.locator(".figure", has_text="saved by Auto")).to_contain_text("kB/s")
             expect(page.locator(".advice")).to_be_empty()

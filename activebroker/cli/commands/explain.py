@@ -43,7 +43,7 @@ from activebroker.filters.transforms.output_type import makes_contents
 from activebroker.observe import explanation, hops, placement, report, survey
 from activebroker.observe.cells import plain
 from activebroker.observe.explanation import operator_explanation
-from activebroker.observe.places import pipeline_places
+from activebroker.observe.places import pipeline_places, steps_of
 from activebroker.protocol.placement import ReadPlacement
 from activebroker.rules.loader import search_rules, source_roots
 from activebroker.shipping.analysis.predicates import analyse, extraction_of
@@ -220,12 +220,10 @@ def _explain_channel(name: str, address: str, key: str | None, as_json: bool) ->
         pipelines = {each.pipeline for each in told.channels if each.pipeline and not each.closed}
         if (channel := derived.get(name)) is None and name not in pipelines:
             hint = suggestion(name, [*derived, *pipelines])
-            raise UnknownChannel(
-                f"There is no derived channel {name!r}, nor a pipeline.{hint}"
-            )
+            raise UnknownChannel(f"There is no derived channel {name!r}, nor a pipeline.{hint}")
         advice = _advice(fabric, name if channel is None else channel.pipeline)
     if channel is None:
-        steps = [each for each in derived.values() if each.pipeline == name and not each.closed]
+        steps = steps_of(name, told.channels)
         if as_json:
             _print_json([msgspec.to_builtins(each) | {"advice": advice} for each in steps])
         else:

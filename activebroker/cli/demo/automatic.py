@@ -11,28 +11,29 @@ import pandas as pd
 from activebroker import Auto, Fabric
 from activebroker.cli.demo import expected
 from activebroker.cli.demo.consumers import Consumer
-from activebroker.cli.demo.filters import BadTail
+from activebroker.cli.demo.filters import is_sampled
 from activebroker.cli.demo.flights import Flight, days
 from activebroker.core.errors import DeadlineExceeded
 from activebroker.directory.topology.parts import SUPPLIER
 
-ORIGIN, CHANNEL, STEP = "EWR", "departures", "departures.BadTail"
-PACE = 0.1  # seconds for a day of flights
+ORIGIN, CHANNEL, STEP = "EWR", "departures", "sample"
+PACE = 0.2  # seconds for a day of flights
 PATIENCE = 60.0
 
 
 def audit(fabric: Fabric) -> None:
-    """The pipeline. Its filter has no predicate that could keep flights at the airport."""
-    fabric.channel(CHANNEL, Flight).derive(BadTail, name=STEP)
+    """The pipeline. No step names a place."""
+    fabric.channel(CHANNEL, Flight).filter(is_sampled, name=STEP)
 
 
 def place(fabric: Fabric, flights: pd.DataFrame, say: Callable[[str], None]) -> bool:
     """Repeat January until the step has moved. Returns whether its output equals that of pandas."""
+    january = days(ORIGIN, 1)
     fabric.apply(audit, at=Auto())
-    january, departures = days(ORIGIN, 1), fabric.channel(CHANNEL)
+    departures = fabric.channel(CHANNEL)
     consumer, begun = Consumer(fabric.channel(STEP)), time.monotonic()
     first = _placement(fabric)[0]
-    say(f"A pipeline without any at=: {BadTail.__name__} starts at {first}, and ab.Auto() watches.")
+    say(f"A pipeline with ab.Auto() and no places: its step {STEP!r} starts at {first}.")
     with departures.supplier(ORIGIN) as airport:
         for day in itertools.cycle(january):
             airport.publish_batch(day)
@@ -43,17 +44,15 @@ def place(fabric: Fabric, flights: pd.DataFrame, say: Callable[[str], None]) -> 
                 break
             if time.monotonic() - begun > PATIENCE:
                 raise DeadlineExceeded(f"{STEP} is at {at} after {PATIENCE:g} s. {why}")
-    say(f"{BadTail.__name__} has moved to {ORIGIN} by itself. {why}")
+    say(f"The step has moved to {ORIGIN} by itself. {why}")
     departures.close()
     consumer.join(PATIENCE)
     own = flights[(flights["supplier"] == ORIGIN) & (flights["month"] == 1)]
     numbers = range(airport.published)
     sent = own.iloc[[each % len(own) for each in numbers]].assign(seq=numbers)
-    is_good = expected.compare(expected.bad_tail(sent), consumer.frame()).good
+    is_good = expected.compare(expected.sample(sent), consumer.frame()).good
     verdict = "equal" if is_good else "DIFFER FROM"
-    say(
-        f"Its {consumer.seen:,} results, before and after the move, {verdict} those of pandas."
-    )
+    say(f"Its {consumer.seen:,} results, before and after the move, {verdict} those of pandas.")
     return is_good
 
 

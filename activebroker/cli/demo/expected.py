@@ -3,6 +3,7 @@ but for the model's constants."""
 
 from __future__ import annotations
 
+import zlib
 from dataclasses import dataclass
 
 import numpy as np
@@ -29,8 +30,9 @@ def late_delta(frame: pd.DataFrame) -> pd.DataFrame:
     return frame.query("carrier == 'DL' and dep_delay > 60")
 
 
-def bad_tail(frame: pd.DataFrame) -> pd.DataFrame:
-    return frame[frame["tailnum"].str.count("[A-Za-z]") > 3]
+def sample(frame: pd.DataFrame) -> pd.DataFrame:
+    known = frame[frame["tailnum"].notna()]
+    return known[known["tailnum"].str.encode("ascii").map(zlib.crc32) % 20 == 0]
 
 
 def off_the_mean(frame: pd.DataFrame, deviations: float = 2.0, warm_up: int = 30) -> pd.DataFrame:

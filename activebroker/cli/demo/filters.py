@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import zlib
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -24,14 +25,6 @@ class LateDelta(FIFOFilter):
     def enqueue(self, event: Event) -> None:
         flight = event.content
         if flight.carrier == "DL" and flight.dep_delay is not None and flight.dep_delay > 60:
-            super().enqueue(event)
-
-
-class BadTail(FIFOFilter):
-    """Departures whose tail number has too many letters: a registration has N and up to two."""
-
-    def enqueue(self, event: Event) -> None:
-        if sum(each.isalpha() for each in event.content.tailnum or "") > 3:
             super().enqueue(event)
 
 
@@ -134,6 +127,11 @@ def steady_wind(distance: float, minutes: float) -> float:
         else:
             high = middle
     return (low + high) / 2
+
+
+def is_sampled(flight: Flight) -> bool:
+    """Whether a flight's aircraft is one of a twentieth. No predicate can express this hash."""
+    return flight.tailnum is not None and zlib.crc32(flight.tailnum.encode()) % 20 == 0
 
 
 def is_late(flight: Flight) -> bool:

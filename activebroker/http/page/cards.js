@@ -39,7 +39,7 @@ export function card(box, edge, outcomes, move) {
   const fed = edge ? `, sent ${predicateText(edge.predicate)}: ${rate(edge.sent_rate)} of ${rate(edge.offered_rate)}` : "";
   const gaps = node.gaps > 0 && counted(node.gaps, "gap");
   const problems = [gaps, node.failed && `${whole(node.failed)} failed`, node.trouble, edge && isPressed(edge) && "back-pressure"].filter(Boolean);
-  const auto = node.saves !== null && (node.saves ? `auto · saves ${bytes(node.saves)}/s` : "auto");
+  const auto = node.saves !== null && (node.saves ? `saves ${bytes(node.saves)}/s` : "auto");
   const tag = move?.phase === "hand-over" ? h("span.tag.moving", "state + buffer")
     : outcomes.includes("undecided") ? h("span.tag.warning", "its code decides")
     : gaps ? h("span.tag.failure", node.failed ? `${gaps}, ${amount(node.failed)} failed` : gaps)

@@ -40,8 +40,7 @@ class Adviser:
     async def _measure(self, places: Places) -> None:
         found = []
         with suppress(ActiveBrokerError):  # as in a fabric of the last release
-            found = await self._own.run(
-                partial(self._own.fabric._membership.request, ReadPlacement())
-            )
+            request = self._own.fabric._membership.request
+            found = await self._own.run(partial(request, ReadPlacement()))
         self._advice = {each.pipeline: shortened(each.advice) for each in found if each.advice}
         self._places = places

@@ -10,6 +10,7 @@ from shell_for_tests import ODD, SHOWN, answer, run, shell
 
 import activebroker as ab
 from activebroker.cli.commands import status
+from activebroker.windows import Aggregate, Count, Tumbling
 
 pytestmark = pytest.mark.slow(ci=True)
 SAVES = r"It runs at its suppliers, which saves [\d.]+ kB/s"
@@ -67,6 +68,17 @@ def test_explain_and_status_say_why_and_what_is_saved():
             for shown in run("status"), run("status", "--all"):
                 assert re.search(f"{re.escape(SHOWN)} .*{SAVES}", shown)
                 assert shown.find("Placed automatically, which saves") > shown.index("\n")
+
+
+def test_explain_lists_both_parts_of_a_split_window():
+    def plant(fabric):
+        window = Aggregate(Tumbling(10), time="n", count=Count())
+        fabric.channel("readings", ab.Json).derive(window, name="counts")
+
+    with shell("hub") as fabric:
+        fabric.apply(plant, at=ab.Auto())
+        names = [each["name"] for each in answer(*explaining("plant"))]
+    assert names == ["counts.PartialAggregate", "counts"]
 
 
 def test_explain_names_a_better_placement_for_a_pipeline_that_was_placed_by_hand():
