@@ -47,7 +47,7 @@ def check_complete(output: str, code: int) -> None:
     assert "JFK has handed its fan-out to dallas." in output
     assert output.count("│ equal ") == 5, output
     assert "DIFFER" not in output
-    assert re.search(r"The step has moved to EWR by itself\. .* saves [\d.,]+ [kM]B/s", output)
+    assert re.search(r"Auto has moved it to EWR\. .* saves [\d.,]+ [kM]B/s", output)
     assert "before and after the move, equal those of pandas" in output
     sizes = re.findall(r"([\d.]+) MB (?:with no|with the|as sent)", " ".join(output.split()))
     whole, selected, sent = map(float, sizes)

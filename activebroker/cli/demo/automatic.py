@@ -44,7 +44,7 @@ def place(fabric: Fabric, flights: pd.DataFrame, say: Callable[[str], None]) -> 
                 break
             if time.monotonic() - begun > PATIENCE:
                 raise DeadlineExceeded(f"{STEP} is at {at} after {PATIENCE:g} s. {why}")
-    say(f"The step has moved to {ORIGIN} by itself. {why}")
+    say(f"Auto has moved it to {ORIGIN}. {why}")
     departures.close()
     consumer.join(PATIENCE)
     own = flights[(flights["supplier"] == ORIGIN) & (flights["month"] == 1)]

@@ -17,7 +17,8 @@ SAVES = r"It runs at its suppliers, which saves [\d.]+ kB/s"
 
 
 @pytest.fixture(autouse=True)
-def quickly(monkeypatch):
+def quickly(monkeypatch, caplog):
+    caplog.set_level("INFO", "activebroker.fabric.pipelines.shadow")  # `apply` sets it
     monkeypatch.setattr(status, "SPAN", 0.1)
     with short_timers():
         yield
