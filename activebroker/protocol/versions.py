@@ -45,6 +45,8 @@ JOURNAL = 31  # from which a data directory appends small writes to a journal
 
 PLACEMENT = 31  # from which a pipeline may place itself, and a step may run in each zone
 
+CHAINS = 31  # from which small devices run maps, windows and chains of steps
+
 
 class Added(NamedTuple):
     version: int
@@ -124,11 +126,26 @@ ADDITIONS: dict[str, Added] = {
     "ChannelStatus.placed": Added(PLACEMENT, ignorable=True),
     "ChannelStatus.saves": Added(PLACEMENT, ignorable=True),
     #
+    # Chains
+    "ReviewLoans.chains": Added(CHAINS),
+    "ReviewLoans.format": Added(CHAINS, ignorable=True),
+    "BorrowFilter.format": Added(CHAINS, ignorable=True),
+    "Review.routes": Added(CHAINS),
+    "Review.automatic": Added(CHAINS, ignorable=True),
+    #
     # Tokens
     "ReplaceToken": Added(TOKENS),
     "OldToken": Added(TOKENS, ignorable=True),
     "Invited.replaced": Added(TOKENS, ignorable=True),
     "Member.key": Added(TOKENS, ignorable=True),
+    #
+    # Each zone
+    "Shard.zones": Added(PLACEMENT),
+    "PipelineInfo.zones": Added(PLACEMENT, ignorable=True),
+    #
+    # Pure filters
+    "Findings.copied": Added(PLACEMENT, ignorable=True),
+    "CopiedFields": Added(PLACEMENT, ignorable=True),
 }
 
 

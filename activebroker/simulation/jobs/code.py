@@ -109,6 +109,7 @@ class Code(NamedTuple):
     late: str = "event"
     at_readers: bool = False
     siblings: bool = False
+    pure: bool = False
 
     @property
     def type(self) -> EventType:
@@ -252,6 +253,8 @@ def _filter(code: Code, version: int) -> Any:
 
 
 def _function(code: Code, version: int, table: Any) -> Any:
+    if code.kind == "lent_map":
+        return Map(lent_filters.marker(version, code.failure), output=Json)
     how = code.failure, table, code.reads == "keys", code.awaits, code.varies
     function = functions.function_of(code.kind, version, *how)
     output: Any = Json if code.json else filters.Reading
@@ -264,7 +267,7 @@ def _function(code: Code, version: int, table: Any) -> Any:
     if code.kind != "model":
         cls = Map if code.kind == "map" else FlatMap
         is_stateless = code.partitioned or code.at_readers or not code.failure
-        return cls(function, output=output, stateless=is_stateless)
+        return cls(function, output=output, stateless=is_stateless, pure=code.pure)
     return MapBatches(
         function,
         batch_size=functions.BATCH_SIZE,
