@@ -10,7 +10,7 @@ from activebroker.directory.topology.spools import has_small_devices
 from activebroker.filters.needs import Needs
 from activebroker.protocol.specs import CAUSAL, DIRECT
 
-NO_SPOOL = "it may have state, and a supplier has no spool to keep that"
+NO_SPOOL = "it may have state, and a supplier has no spool to store it"
 
 
 def suppliers_of(step: Derived) -> list[PlacedOutlet]:
@@ -42,7 +42,7 @@ def why_not_at_suppliers(context: DirectoryContext, step: Derived) -> str:
     }
     why = next((why for why, applies in reasons.items() if applies), "") or why_central(step)
     if not why and isinstance(above, Derived) and why_not_at_suppliers(context, above):
-        return f"it is below {above.whole.name!r}, which cannot"
+        return f"it is downstream of {above.whole.name!r}, which cannot run at the suppliers"
     return why or why_unsafe(context, step)
 
 

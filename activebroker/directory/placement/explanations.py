@@ -49,12 +49,15 @@ def _why_not_nearer(surveyor: Surveyor, step: Derived) -> str:
     taken = sum(each.rate for each in streams if each.target == step.name)
     made = _rate([each for each in streams if each.source == step.name])
     if why := why_central(step) or (surveyor.obstacle(step) * (not taken or made < taken)):
-        return why.replace("which cannot", "which cannot run at the suppliers")
+        return why
     if not taken:
         return "no event has come"
     if made > 1.1 * taken:
         return f"its output is {made / taken:,.1f} times its input"
-    return "it would save little elsewhere"
+    sources = {each.source for each in streams if each.target == step.name}
+    if made < taken / 2 and any(e.source in sources and e.target != step.name for e in streams):
+        return "other consumers need its input here anyway"
+    return "moving it would save few bytes"
 
 
 def _rate(streams: list[Stream]) -> float:
