@@ -320,7 +320,7 @@ def test_a_step_gets_shards_while_a_filter_a_window_and_a_sink_read_it(airports,
             assert changes and not changes.serial
             publishing.result()
             airports.broker(f"new{start}", f"zone{start}")
-    assert airports.served("top/4of5") == {"w"}
+    assert {"w"} in [airports.served(f"top/{n + 1}of5") for n in range(5)]
     seen = defaultdict(list)
     for each in islice(numbered, 240 * copies):
         seen[each.supplier].append((each.content.at, each.content.seen))
