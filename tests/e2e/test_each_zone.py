@@ -311,7 +311,7 @@ def test_a_step_gets_shards_while_a_filter_a_window_and_a_sink_read_it(airports,
     path, copies = tmp_path / "flights.jsonl", 1 + counts
     airports.fabric.apply(partial(plant, at="hub"), name="plant")
     numbered, windows = airports.subscribe("numbered"), airports.subscribe("counts")
-    airports.broker("lima", "west")
+    airports.broker("lima", "west", gateway=True)
     suppliers = airports.suppliers() | {"w": airports.supplier("w", "lima")}
     with ThreadPoolExecutor() as pool:
         for start in 0, 30:
