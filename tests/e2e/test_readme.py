@@ -19,17 +19,18 @@ from activebroker.matching import index, literals, witnesses
 from predicate_extract.backends import compiled
 
 README = Path(__file__).parents[2] / "README.md"
-(PROGRAM,) = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+PIPELINE, PROGRAM = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
 
 
 @pytest.mark.slow(ci=True)
 @pytest.mark.timeout(300)
-def test_the_program_prints_what_its_comments_say(tmp_path: Path) -> None:
-    (tmp_path / "quotes.py").write_text(PROGRAM)
+@pytest.mark.parametrize("program", [PIPELINE, PROGRAM], ids=["pipeline", "paper"])
+def test_the_program_prints_what_its_comments_say(tmp_path: Path, program: str) -> None:
+    (tmp_path / "quotes.py").write_text(program)
     command = [sys.executable, "quotes.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=280)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines() == re.findall(r"print\(.*  # (.*)", PROGRAM)
+    assert done.stdout.splitlines() == re.findall(r"print\(.*  # (.*)", program)
 
 
 def test_the_paper_s_filter(tmp_path: Path) -> None:

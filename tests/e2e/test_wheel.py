@@ -22,7 +22,7 @@ LINES = [line.partition("#")[0].strip() for line in re.findall(r"^    (.+)", INS
 BUILD = [line for line in LINES if "pip install" not in line]
 PIP = [line for line in LINES if "pip install" in line]
 EXTRAS = re.findall(r"`(\w+)`", INSTALL.partition("Extras:")[2].partition("\n")[0])
-(PROGRAM,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+_, PROGRAM = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
 PRINTED = re.findall(r"print\(.*  # (.*)", PROGRAM)
 # The same without Ray and Spark.
 EXAMPLE = (

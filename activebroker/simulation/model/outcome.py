@@ -63,8 +63,8 @@ class Outcome:
 
     @property
     def trace_hash(self) -> str:
-        """The same for the same seed, in any process. With a replicated directory it may depend on
-        PYTHONHASHSEED, since snapshots hold pickled sets; the history does not."""
+        """A hash of the run. That of the history is the same for a seed in any process. A `digest`
+        of frames compares only within one process, since pickled code differs between two."""
         if self.digest:
             return self.digest
         digest = hashlib.blake2b(digest_size=16)
