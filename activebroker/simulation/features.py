@@ -105,6 +105,7 @@ class Feature(StrEnum):
     CLONED_DEVICE = auto()  # a second small device runs on a copy of the first one's disk
     CLONED_SPOOL = auto()  # likewise, a second process with a spool
     WRONG_CLOCK = auto()  # of one supplier, at aligned filters without `max_jump`
+    AUTO = auto()  # the chain is applied with `Auto`, whose watch moves its steps
 
 
 F = Feature
@@ -157,6 +158,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.PLANNED_STOP: 0.15,
     F.AUTO_OFFLOAD: 0.1,
     F.PIPELINE: 0.2,
+    F.AUTO: 0.1,
     F.LIVENESS: 0.12,
     F.THREE_BROKERS: 0.12,
     F.READERS: 0.5,  # of the jobs that have a source anyway
@@ -235,6 +237,8 @@ def are_allowed(features: Iterable[Feature]) -> bool:
         return False
     if {F.WRONG_CLOCK, F.MAX_JUMP} <= present:  # that guard wants dates, which jobs lack
         return False
+    if {F.AUTO, F.LEASE} <= present:  # all of a pipeline is kept
+        return False
     if F.SHARDS in present and not present.isdisjoint(WITHOUT_SHARDS):
         return False
     roots = [OF_THE_ROOT[each] for each in present if each in OF_THE_ROOT]
@@ -259,6 +263,9 @@ def draw_features(
     own = random.Random(chances[F.DATA])
     drawn += [each for each in list(Feature)[OWN_STREAM:] if own.random() < PROBABILITIES[each]]
     drawn += [F.PREDICATE_SET] * (chances[F.RULES] < PROBABILITIES[F.RULES] / 2)
+    if F.AUTO in (*forced, *drawn):  # state goes to suppliers only with spools and data
+        own = random.Random(chances[F.MOVE])
+        drawn += [F.SPOOL, F.DATA] * (own.random() < 0.5) + [F.PIPELINE] * (own.random() < 0.3)
     features = with_needs(forced)
     for feature in drawn:
         if feature in VARIANTS and NEEDS[feature][0] not in features:

@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from activebroker.core.coverage import recording
+from activebroker.directory.placement import automatic
 from activebroker.directory.pushdown import bursts
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
 from activebroker.directory.streams import ended_streams
@@ -67,6 +68,7 @@ from activebroker.simulation.model.scenario import (
 from activebroker.simulation.world.users import Users
 from activebroker.simulation.world.world import Over, Stuck, World
 from activebroker.windows import keys
+from derivation.placer import Timing
 from predicate_extract.backends import values
 
 DEEPEST = 5  # channels of which each is derived from the one before
@@ -152,13 +154,16 @@ JSON_THRESHOLDS: list[tuple[object, str]] = [
 @contextmanager
 def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
     """Let a small and short run reach the code for large and long ones."""
-    low: dict[tuple[object, str], float] = {(Transformer, "LEAST_ROWS"): 2, (decoding, "_FEW"): 1}
+    low: dict[tuple[object, str], object] = {(Transformer, "LEAST_ROWS"): 2, (decoding, "_FEW"): 1}
     low[bypass, "LEAST_ROWS"], low[bypass, "SKIPPED"] = 1, 2
     if scenario.job and scenario.job.blooms:
         low[key_set, "MOST_LISTED"] = 2
     if scenario.job and scenario.job.json:
         low |= dict.fromkeys(JSON_THRESHOLDS, 1 + scenario.seed % 3)
         low[json_masks, "PARSING_COST"], low[json_masks, "CONDITION_COST"] = 1, 0
+    if (job := scenario.job) and job.period:
+        low[automatic, "TIMING"] = Timing(job.period, job.patience, hold=job.patience)
+        low[automatic, "PERIOD"], low[automatic, "LONGEST_PERIOD"] = job.period, 2 * job.period
     if scenario.options.set_cost:
         for module, most in ((each_rule, 1), (interest, 0), (bursts, 1), (partition, 1)):
             low[module, "MAX_PUSHED_PREDICATES"] = most

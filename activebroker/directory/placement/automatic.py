@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from activebroker.core import coverage
 from activebroker.core.errors import ActiveBrokerError, Cause
 from activebroker.core.timeouts import CHANGE_TIMEOUT
 from activebroker.directory.placement.explanations import advise, explain
@@ -43,6 +44,12 @@ PERIOD, LONGEST_PERIOD = 1.0, 5.0  # seconds between looks: while something may 
 REST = 300.0  # seconds for which a place is not tried again after it has refused a step
 GLANCE = 1.0  # seconds for which a pipeline without a watch is measured for a report
 SOON = "it moves soon, if the saving lasts"
+MARKERS = NEARER, STATE_NEARER, AWAY, ACROSS = (  # for the simulator's coverage
+    "Auto moves a step to its suppliers",
+    "Auto moves state to spools",
+    "Auto moves a step from its suppliers",
+    "Auto moves a step between brokers",
+)
 Submit = Callable[[Move, Done, Change[object]], None]
 
 
@@ -227,7 +234,10 @@ class AutomaticPlacement:
         is_safe = body.to != SUPPLIER or not surveyor.obstacle(step)
         is_near = body.to != SUPPLIER or surveyor.is_at_devices(step.parent)
         if watch in self._watches.values() and _is_mobile(step) and is_safe and is_near:
+            was_near = is_at_suppliers(step)
             yield from self._move(step, body)
+            coverage.hit(NEARER if body.to == SUPPLIER else AWAY if was_near else ACROSS)
+            coverage.hit(STATE_NEARER, is_at_suppliers(step) and step.envelope.stateful)
         return None
 
     def _move(self, step: Derived, body: Move) -> Change[None]:

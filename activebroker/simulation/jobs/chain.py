@@ -170,6 +170,20 @@ class Chain:
 
         return tuple(takewhile(suits, self.links[: self.job.live])) if self.job.readers else ()
 
+    def is_automatic(self, link: Link) -> bool:
+        """Whether a link is applied without a place of its own."""
+        has_place = link.at_supplier or link.groups or link.is_divided or link.place % 7 == 6
+        return self.has_auto and not (has_place or link.kind in (*JOINS, "log"))
+
+    def is_split(self, link: Link) -> bool:
+        """Whether `Auto` has made a window partial, and so answers for its first half."""
+        return link.partial and self.is_automatic(link)
+
+    @property
+    def has_auto(self) -> bool:
+        options = self._world.options
+        return self.job.period > 0 and bool(options.data or not options.restarts)
+
     def _place(self, link: Link, place: int, at_supplier: bool) -> tuple[str, ...]:
         if link.groups:
             return self.brokers(place, link.groups)
@@ -229,7 +243,7 @@ class Chain:
             first = Shard(first_half(link.kind), 0, link.halves, (Exchange(),))
             yield from self._add_shards(link, parent, first, packed.first_half)
             parent, packed = first.whole, packed._replace(first_half=None)
-        elif packed.first_half is not None:
+        elif packed.first_half is not None and not self.is_split(link):
             self.at_supplier.add(link.kind)
         places = self._place(link, link.place, link.at_supplier)
         spread = Partitioning(places, link.groups, link.ordered) if link.groups else None
@@ -240,7 +254,7 @@ class Chain:
         body = replace(
             body, branches=packed.branches, partitioning=spread, partial=packed.first_half
         )
-        yield from self.add(body)
+        yield from self.add(replace(body, automatic=self.is_split(link)))
         if link.slow:
             self._world.slow.add(link.kind)
         if (name := self.name_at(depth + 1)) != link.kind:

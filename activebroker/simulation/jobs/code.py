@@ -74,6 +74,7 @@ CLASSES: dict[str, type[filters.Select]] = {
     "twice": filters.Twice,
     "unsaved": filters.Unsaved,
     "exact": filters.Exact,
+    "resize": filters.Resize,
     "count": filters.Tally,
     "join": filters.Tally,
     "table": filters.Table,

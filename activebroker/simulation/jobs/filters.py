@@ -22,6 +22,7 @@ UNIT = 16  # of time; each supplier has a residue of its own
 LATENESS, SIZE, GAP = 2 * UNIT, 5 * UNIT, 3 * UNIT
 TICK = UNIT  # of early results
 MAX_JUMP, WRONG_TIME = 1000 * UNIT, 10**7 * UNIT
+PADDING = 600  # bytes of a blob that decides where `Auto` puts a step
 TIMER = 10_000  # what a timer adds to a count
 # Gates, counted from a filter's first: those below are wanted from the version of that number on.
 UNWANTED, POISON = 8, 9
@@ -144,6 +145,18 @@ class Twice(Select):
         super().take(event)
         if event.content.group == 1:
             super().take(event.replace(event.content.copied()))
+
+
+class Resize(Select):
+    """Reduces the events that have a blob, and expands the others."""
+
+    stateless = True
+
+    def take(self, event: Event) -> None:
+        old = event.content
+        blob = b"" if old.blob else bytes(PADDING)
+        new = Reading(old.n, old.group, old.trace, old.gate, old.marks, blob, ONES)
+        super().take(event.replace(new))
 
 
 class Unsaved(Select):

@@ -11,6 +11,7 @@ from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
 from activebroker.routing.policies import ROUTERS
 from activebroker.simulation.features import Feature, draw_features
+from activebroker.simulation.jobs.automatic import with_auto
 from activebroker.simulation.jobs.devices import with_devices
 from activebroker.simulation.jobs.division import with_division
 from activebroker.simulation.jobs.empty_disks import with_empty_disks
@@ -128,7 +129,8 @@ def draw_job(
     scenario = with_store(scenario) if F.OBJECT_STORE in features else scenario
     scenario = with_empty_disks(scenario) if F.EMPTY_DISK in features else scenario
     scenario = with_wrong_clock(scenario) if F.WRONG_CLOCK in features else scenario
-    return with_liveness(with_applies(with_placements(scenario, features), features), features)
+    scenario = with_applies(with_placements(scenario, features), features)
+    return with_liveness(with_auto(scenario, features), features)
 
 
 def _crowd(rng: random.Random, features: frozenset[Feature]) -> tuple[Narrow, ...]:

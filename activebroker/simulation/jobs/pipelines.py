@@ -74,14 +74,20 @@ class Applies:
             for view in answer.result or ():
                 self._programs.users.world.counts["states read"] += bool(decode(view))
 
-    def apply(self, step: Step) -> Script[None]:
+    def begin_auto(self) -> Script[None]:
+        """Apply the chain as it is, with `Auto`."""
+        if self._chain.has_auto:
+            yield from self.apply(Step(0.0, "apply"), upgrades=False)
+
+    def apply(self, step: Step, upgrades: bool = True) -> Script[None]:
         """The bits of `object` pick the filters. With a `choice`, a step is inserted or removed."""
         chain, options = self._chain, self._programs.world.options
         if options.lease or (options.restarts and not options.data):
             return  # all of a pipeline is kept
         own = [e for e in chain.links[: chain.depth] if e.kind != "log"]
-        own = [each for each in own if not (each.partial or each.shards)]
+        own = [each for each in own if chain.is_split(each) or not (each.partial or each.shards)]
         links = [each for bit, each in enumerate(own) if (step.object | 1) >> bit & 1]
+        links = [each for each in links if upgrades and not each.partial]
         kinds = {each.kind for each in links}
         while self._is_busy or kinds & chain.changing:
             yield LOOK
@@ -99,7 +105,7 @@ class Applies:
         chain, programs = self._chain, self._programs
         if not own or any(each.kind not in info.running for each in own):
             return
-        steps = [info.running[each.kind].step for each in own]
+        steps = [self._placed(each, info.running[each.kind].step) for each in own]
         patience, versions, upgrades = programs.world.options.patience, dict[str, int](), []
         for link in (each for each in links if chain.asked[each.kind] < UNWANTED - 1):
             old = info.running[link.kind].step
@@ -115,6 +121,7 @@ class Applies:
         self._count += 1
         number = 1 + (info.last.number if info.last else 0)
         revision = Revision(PIPELINE, number, tuple(steps), token=str(self._count))
+        revision = replace(revision, auto="all" if chain.has_auto else "")
         chain.together.append(versions)
         answer = yield from programs.attempt(
             ApplyPipeline(revision, "", patience, tuple(upgrades), spliced)
@@ -132,6 +139,11 @@ class Applies:
         if answer.error and (is_refused or answer.error.cause == Cause.OUTDATED):
             programs.expected(answer)
 
+    def _placed(self, link: Link, step: pipelines.Step) -> pipelines.Step:
+        """Each apply frees the steps that users have moved since the last one."""
+        step = replace(step, automatic=self._chain.is_automatic(link))
+        return replace(step, split="made") if self._chain.is_split(link) else step
+
     def _splice(
         self, step: Step, steps: list[pipelines.Step], info: PipelineInfo
     ) -> tuple[list[pipelines.Step], dict[str, tuple[Envelope, Envelope]]]:
@@ -145,6 +157,8 @@ class Applies:
             return [*steps[: at or 0], present.step, *steps[at or 0 :]], {}
         if not step.choice or (below := steps[place := step.place % len(steps)]).name in JOINS:
             return steps, {}
+        if below.partial is not None:
+            return steps, {}
         blank = code.plain(Everything, chain.type)
         filter = _Counting if step.choice == 1 else Everything
         parents = [(below.parents[0], chain.type)]
@@ -152,6 +166,7 @@ class Applies:
         new = pipelines.Step(
             INSERTED, "filter", below.parents, describe(chain.type), envelope=envelope
         )
+        new = replace(new, automatic=chain.has_auto)
         inputs = self._programs.world.inputs
         inputs.setdefault(INSERTED, []).extend(below.parents)
         inputs[below.name].append(INSERTED)

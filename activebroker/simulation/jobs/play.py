@@ -7,9 +7,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from activebroker.core.coverage import recording
 from activebroker.core.errors import Cause
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import LOST_AFTER
+from activebroker.directory.placement.automatic import MARKERS
 from activebroker.node.blocks.block_cache import SWEEP
 from activebroker.node.dataplane.state_transfer import AHEAD
 from activebroker.protocol.members import BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, Revoke
@@ -111,9 +113,17 @@ class Play:
         self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
         self._healed_at = math.inf  # from here on, the bound of the liveness phase counts
         self._given_up: dict[str, str] = {}
+        self._reached: set[str] = set()  # coverage markers
         self._has_rest = False  # the links that start in the past have been asked for
 
     def run(self, faults: Faults) -> None:
+        with recording() as self._reached:
+            try:
+                self._run(faults)
+            finally:
+                self._world.counts.update(f"jobs in which {e}" for e in MARKERS if e in self._reached)
+
+    def _run(self, faults: Faults) -> None:
         world, scenario = self._world, self._scenario
         world.inspect = delivery.forgotten
         world.kills = self._job.kills
@@ -189,6 +199,7 @@ class Play:
         if self._job.live == len(self._job.links):
             yield from self._derive_rest()
         yield from self._publishers.open_devices(late=True)
+        yield from self._applies.begin_auto()
         if self._world.options.deployer:
             self._chain.deployer, host = OWNER, self._world.hosts[DEPLOYER]
             self._world.write_off(DEPLOYER)
@@ -202,6 +213,8 @@ class Play:
         chain, publishers, readers = self._chain, self._publishers, self._readers
         scripts: dict[str, Callable[[Step], Script[Any]]] = {
             "publish": publishers.publish,
+            "resize": publishers.resize,
+            "open supplier": publishers.open_newcomer,
             "close supplier": publishers.close,
             "offload": publishers.offload,
             "distribute": publishers.offload,
@@ -460,6 +473,7 @@ class Play:
             F.SLOW: world.slow,
             F.FIREWALL: world.options.blocked and world.counts["parcels with data from others"],
             F.FULL_SPOOL: world.counts["waits for a full spool"] + world.counts["events dropped"],
+            F.AUTO: not self._reached.isdisjoint(MARKERS),
             F.LEASE: world.options.lease,
         }
         has |= {feature: job.has(*kinds) for feature, kinds in BY_KINDS.items()}

@@ -41,6 +41,7 @@ from activebroker.simulation.jobs.chain import RIGHT_SUPPLIER, Chain
 from activebroker.simulation.jobs.filters import (
     MAX_JUMP,
     ONES,
+    PADDING,
     POISON,
     POISONED,
     READING,
@@ -68,6 +69,7 @@ from activebroker.simulation.model.job import (
     LEFT,
     MEMBER,
     MEMBERS_HOST,
+    NEWCOMER,
     OFFERER,
     RIGHT,
     SOURCE,
@@ -227,6 +229,7 @@ class Publishers:
         self.topic.is_stamped = job.wrong_clock is not None
         self._batches: deque[Batch] = deque()  # numbered ones that are not acknowledged
         self._number = 0
+        self._blob = options.blob or PADDING * job.is_padded
         self._may_be_paused = False  # the source, as far as its user knows
         self._added: object = None  # the fabric or program with which the source is lost
         self._silent: Publisher | None = None  # it has no last events
@@ -259,11 +262,23 @@ class Publishers:
             outlet = yield from self._programs.insist(
                 OpenSupplier(own.root, own.name, "", offer=self._offer(own)), own.host
             )
-            host, root = self._world.hosts[own.host], self._chain.channels[own.root]
-            supply = host.open_supply(outlet, lambda batch: None)
-            own.supplier = Supplier(root, own.name, host, outlet, supply)
-            root.supplied_at.add(host.name)
-            self._programs.users.suppliers.append(own.supplier)
+            self._supply(own, outlet)
+
+    def open_newcomer(self, _: Step) -> Script[None]:
+        """A supplier without a spool comes while events flow. It tries once."""
+        host = yield from self._programs.host()
+        answer = yield from self._programs.ask(host, OpenSupplier(LEFT, NEWCOMER, ""))
+        if succeeded(answer) and self._world.hosts[OWNER] is host and is_ready(host):
+            self.all.append(own := Publisher(NEWCOMER, LEFT, OWNER, 6))
+            self._supply(own, answer.result)
+            self._world.counts["suppliers that came late"] += 1
+
+    def _supply(self, own: Publisher, outlet: int) -> None:
+        host, root = self._world.hosts[own.host], self._chain.channels[own.root]
+        supply = host.open_supply(outlet, lambda batch: None)
+        own.supplier = Supplier(root, own.name, host, outlet, supply)
+        root.supplied_at.add(host.name)
+        self._programs.users.suppliers.append(own.supplier)
 
     def open_devices(self, late: bool) -> Script[None]:
         world, brokers = self._world, self._programs.users.brokers
@@ -417,6 +432,11 @@ class Publishers:
                 self._send(own, events)
             yield step.over / step.times
 
+    def resize(self, _: Step) -> Script[None]:
+        """From now on events have a blob if they had none, and the reverse."""
+        yield from ()
+        self._blob = 0 if self._blob else self._options.blob or PADDING
+
     def publish_last(self, numbers: range) -> None:
         """Events that all filters want, each in a window of its own. Those with negative numbers
         only precede the last events."""
@@ -487,7 +507,7 @@ class Publishers:
             n, trace = time * UNIT + 1 + self.all.index(own), f"{own.name}:{index}"
             own.rows.append(Row(n, group, trace, own.name, gate, stream))
             self.origins[trace] = Origin(own, index, world.env.now, *versions, is_last, *rows)
-            readings.append(Reading(n, group, trace, gate, "", bytes(self._options.blob), ONES))
+            readings.append(Reading(n, group, trace, gate, "", bytes(self._blob), ONES))
         type = self._chain.type
         contents: list[Any] = [json_filters.published(r) if type is JSON else r for r in readings]
         # Times that keep pace with their publication show a filter that they are those of clocks.

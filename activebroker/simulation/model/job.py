@@ -37,6 +37,7 @@ Kind = Literal[
     "union",
     "lent",  # small devices can run these two
     "lent_by_key",
+    "resize",  # strips the blob of an event, or gives it one
 ]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 JOINS = "join", "keyed_join", "interval_join", "union"
@@ -47,13 +48,13 @@ SHARED = *ALIGNED, "arrival", "join"
 FUNCTIONS = "map", "flat_map", "model"
 IN_STEP: tuple[Kind, ...] = "upper", "lower"
 LENT: tuple[Kind, ...] = "lent", "lent_by_key"
-STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact"
+STATELESS = *FUNCTIONS, *IN_STEP, "select", "twice", "unsaved", "exact", "resize"
 REPEATABLE: tuple[Kind, ...] = *IN_STEP, "map"  # these may run beside readers
 CHANGES, TABLE, HISTORY = "z", "newest", "history"  # a root, its table, and that with `time=`
 ROWS_SUPPLIER, FEED = "t", "feed"  # begin the names of that root's suppliers; its source
 LEFT, RIGHT = "x", "y"  # the roots; the second one feeds only a join
 SOURCE, BATCHES = "in", "batches"  # the names of the source, and of the numbered supplier
-OFFERER = "o1"
+OFFERER, NEWCOMER = "o1", "n1"
 MEMBER, MEMBERS_HOST = "ann", "~ann:home"
 
 _PROPERTIES: dict[Property, tuple[str, ...]] = {
@@ -215,6 +216,9 @@ class Job:
     follows: bool = False  # each of them takes one shard of the last link instead
     devices: tuple[Small, ...] = ()
     wrong_clock: WrongClock | None = None
+    period: float = 0.0  # between the looks of `Auto`; 0: the job is placed by hand
+    patience: float = 0.0  # for which a saving has to last
+    is_padded: bool = False  # its events begin with a blob, until a step "resize"
 
     @property
     def devices_by_name(self) -> dict[str, Small]:

@@ -87,6 +87,7 @@ Do = Literal[
     "clone device",
     "clone spool",
     "status",
+    "resize",
 ]
 
 FaultKind = Literal[

@@ -1,0 +1,65 @@
+"""Lets `Auto` place a job's chain, with a random stream of its own.
+
+The chain gets a step that strips large events and pads small ones. Publishers change between the
+two sizes, so the real watch has reasons to move steps to the suppliers and away.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection
+from dataclasses import replace
+from itertools import takewhile
+
+from activebroker.core.combinations import Feature as Property
+from activebroker.core.combinations import combine
+from activebroker.simulation.features import Feature
+from activebroker.simulation.jobs.filters import PADDING
+from activebroker.simulation.model.job import ALIGNED, LENT, SHARED, Job, Link
+from activebroker.simulation.model.scenario import Scenario, Step
+
+MOST_BATCHES = 70  # that keep events flowing for the watch
+
+
+def with_auto(scenario: Scenario, features: Collection[Feature]) -> Scenario:
+    """Delay all steps and faults, so that they meet the watch's first moves or their result."""
+    options, job = scenario.options, scenario.job
+    if Feature.AUTO not in features or job is None:
+        return scenario
+    rng = random.Random(f"auto {scenario.seed}")
+    pick, period = rng.choice, rng.choice((0.1, 0.3))
+    look = max(period, 0.25) + 4 * options.slowest  # about the time between two
+    lead, stretch = look * rng.uniform(2, 9), pick((1, 1, 2))
+    steps = [replace(each, at=lead + stretch * each.at) for each in scenario.steps]
+    faults = [replace(each, at=lead + stretch * each.at) for each in scenario.faults]
+    times = [each.at for each in steps] + [each.at for each in faults]
+    for _ in range(pick((0, 1, 1, 2))):
+        steps.append(Step(max(lead, pick(times) - look * rng.uniform(0, 6)), "resize"))
+    if not job.has(*ALIGNED) and rng.random() < 0.5:  # a newcomer's events could be late
+        steps.append(Step(pick(times) + look * rng.random(), "open supplier"))
+        if rng.random() < 0.4:
+            steps.append(Step(steps[-1].at + 2 * look, "close supplier", object=-1))
+    if job.live < len(job.links):
+        steps.append(Step(pick(times) + look, "apply"))
+    end = min(max(times), lead + 5.0) + 6 * look
+    steps.append(Step(0.0, "publish", 0, 0, pick((1, 2)), 0, min(MOST_BATCHES, int(8 * end)), end))
+    job = replace(job, links=_links(rng, job, options.partitions), period=period)
+    job = replace(job, patience=pick((0.0, 0.0, 0.3)), is_padded=rng.random() < 0.8)
+    options = replace(options, block=options.block and options.block + PADDING)
+    steps.sort(key=lambda step: step.at)
+    return Scenario(scenario.seed, options, tuple(steps), tuple(faults), job)
+
+
+def _links(rng: random.Random, job: Job, has_source: int) -> tuple[Link, ...]:
+    """Insert the step that resizes among the first links, often after one with state."""
+    links = [replace(e, at_supplier=False) if e.kind in LENT else e for e in job.links]
+    if has_source or (job.asks and job.has("log", upto=1)):
+        return tuple(links)
+    near = [*takewhile(lambda e: not (e.groups or e.kind in (*SHARED, "union", "log")), links[:-1])]
+    new = [Link("resize", rng.randrange(64))]
+    counter = Link("count", rng.randrange(64))
+    hooks = [Property.INTERCEPTS] * job.has("hooks")
+    if not job.has("count") and combine(*hooks, *counter.properties) and rng.random() < 0.6:
+        new.insert(0, counter)
+    depth = rng.randint(min(len(near), job.has(*LENT) + job.has("upper")), len(near))
+    return (*links[:depth], *new, *links[depth:])
