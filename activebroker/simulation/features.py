@@ -216,6 +216,7 @@ OF_THE_ROOT = {F.CAUSAL: Property.CAUSAL}
 WITHOUT_HISTORY = F.SOURCE, F.NUMBERED, F.FULL_SPOOL, F.CAUSAL, F.SMALL_DEVICE, F.CLONED_SPOOL
 # Shards neither read the past, nor see the times of all keys.
 WITHOUT_SHARDS = F.REPLAY, F.HISTORY, F.MAX_JUMP
+CENTRAL = F.SOURCE, F.ROUTING, F.CAUSAL  # with these, `Auto` moves no step to the suppliers
 OF_A_REQUEST = {
     F.NUMBERED: Property.PUBLISH_ONCE,
     F.RULES: Property.EACH,
@@ -266,6 +267,8 @@ def draw_features(
     if F.AUTO in (*forced, *drawn):  # state goes to suppliers only with spools and data
         own = random.Random(chances[F.MOVE])
         drawn += [F.SPOOL, F.DATA] * (own.random() < 0.5) + [F.PIPELINE] * (own.random() < 0.3)
+        if own.random() < 0.6:
+            drawn = [e for e in drawn if with_needs([e]).isdisjoint(CENTRAL)]
     features = with_needs(forced)
     for feature in drawn:
         if feature in VARIANTS and NEEDS[feature][0] not in features:

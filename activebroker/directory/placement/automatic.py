@@ -50,7 +50,7 @@ MARKERS = NEARER, STATE_NEARER, AWAY, ACROSS = (  # for the simulator's coverage
     "Auto moves a step from its suppliers",
     "Auto moves a step between brokers",
 )
-Submit = Callable[[Move, Done, Change[object]], None]
+Submit = Callable[[Move, Done, str, Change[object]], None]
 
 
 @dataclass(slots=True, eq=False)
@@ -211,7 +211,7 @@ class AutomaticPlacement:
             body = Move(step.name, to, context.me, CHANGE_TIMEOUT)
             change = self._move_if_due(watch, surveyor, step, body)
             try:
-                yield Until(lambda done: self._submit(body, done, change))  # noqa: B023
+                yield Until(lambda done: self._submit(body, done, "", change))  # noqa: B023
             except ActiveBrokerError as error:
                 log.warning("%r has not moved to %r: %s", step.name, to, error)
                 if error.cause not in (*PASSING, Cause.HELD_UP):
