@@ -163,7 +163,6 @@ def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
         low[json_masks, "PARSING_COST"], low[json_masks, "CONDITION_COST"] = 1, 0
     if (job := scenario.job) and job.period:
         low[automatic, "TIMING"] = Timing(job.period, job.patience, hold=job.patience)
-        low[automatic, "PERIOD"], low[automatic, "LONGEST_PERIOD"] = job.period, 2 * job.period
     if scenario.options.set_cost:
         for module, most in ((each_rule, 1), (interest, 0), (bursts, 1), (partition, 1)):
             low[module, "MAX_PUSHED_PREDICATES"] = most

@@ -7,18 +7,21 @@ two sizes, so the real watch has reasons to move steps to the suppliers and away
 from __future__ import annotations
 
 import random
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import takewhile
 
 from activebroker.core.combinations import Feature as Property
 from activebroker.core.combinations import combine
+from activebroker.directory.placement import automatic
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs.filters import PADDING
 from activebroker.simulation.model.job import ALIGNED, LENT, SHARED, Job, Link
 from activebroker.simulation.model.scenario import Scenario, Step
 
-MOST_BATCHES = 70  # that keep events flowing for the watch
+MOST_BATCHES = 30  # that keep events flowing for the watch
+LONGEST_RUSH = 10.0  # seconds of frequent looks
 
 
 def with_auto(scenario: Scenario, features: Collection[Feature]) -> Scenario:
@@ -29,7 +32,7 @@ def with_auto(scenario: Scenario, features: Collection[Feature]) -> Scenario:
     rng = random.Random(f"auto {scenario.seed}")
     pick, period = rng.choice, rng.choice((0.1, 0.3))
     look = max(period, 0.25) + 4 * options.slowest  # about the time between two
-    lead, stretch = look * rng.uniform(2, 9), pick((1, 1, 2))
+    lead, stretch = look * rng.uniform(2, 7), pick((1, 1, 2))
     steps = [replace(each, at=lead + stretch * each.at) for each in scenario.steps]
     faults = [replace(each, at=lead + stretch * each.at) for each in scenario.faults]
     times = [each.at for each in steps] + [each.at for each in faults]
@@ -41,13 +44,24 @@ def with_auto(scenario: Scenario, features: Collection[Feature]) -> Scenario:
             steps.append(Step(steps[-1].at + 2 * look, "close supplier", object=-1))
     if job.live < len(job.links):
         steps.append(Step(pick(times) + look, "apply"))
-    end = min(max(times), lead + 5.0) + 6 * look
-    steps.append(Step(0.0, "publish", 0, 0, pick((1, 2)), 0, min(MOST_BATCHES, int(8 * end)), end))
+    end = min(max(times), lead + 3.0) + 5 * look
+    steps.append(Step(0.0, "publish", 0, 0, pick((1, 2)), 0, min(MOST_BATCHES, int(5 * end)), end))
     job = replace(job, links=_links(rng, job, options.partitions), period=period)
     job = replace(job, patience=pick((0.0, 0.0, 0.3)), is_padded=rng.random() < 0.8)
     options = replace(options, block=options.block and options.block + PADDING)
     steps.sort(key=lambda step: step.at)
     return Scenario(scenario.seed, options, tuple(steps), tuple(faults), job)
+
+
+@contextmanager
+def frequent_looks(job: Job) -> Iterator[None]:
+    """Let the watch look at the job's period. With so many looks, the network is never quiet."""
+    usual = automatic.PERIOD, automatic.LONGEST_PERIOD
+    automatic.PERIOD = automatic.LONGEST_PERIOD = job.period
+    try:
+        yield
+    finally:
+        automatic.PERIOD, automatic.LONGEST_PERIOD = usual
 
 
 def _links(rng: random.Random, job: Job, has_source: int) -> tuple[Link, ...]:

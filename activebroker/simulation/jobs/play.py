@@ -25,6 +25,7 @@ from activebroker.simulation.durable.members import GUEST
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import liveness
 from activebroker.simulation.jobs.allowance import Losses
+from activebroker.simulation.jobs.automatic import LONGEST_RUSH, frequent_looks
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.checker import Checker
 from activebroker.simulation.jobs.clones import Clones
@@ -139,7 +140,10 @@ class Play:
         for step in scenario.steps:
             world.soon(step.at, partial(self._do, step))
         faults.plan(scenario.faults)
-        world.run_for(scenario.length)
+        rush = min(scenario.length, LONGEST_RUSH) * self._chain.has_auto
+        with frequent_looks(self._job):
+            world.run_for(rush)
+        world.run_for(scenario.length - rush)
         faults.heal()
         if any(each.idles or each.kind == "idle" for each in self._job.links):
             longest = max((each.seconds for each in scenario.faults), default=0.0)
