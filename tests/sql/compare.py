@@ -13,13 +13,14 @@ import psutil
 
 sys.path.append(str(Path(__file__).parents[1] / "support"))
 
+from sql_auto_for_tests import auto
 from sql_driver_for_tests import brokers, embedded, groups, partial
 from sql_generator_for_tests import FEATURES, WEIGHTS
 from sql_session_for_tests import unreliable_spark
 from sql_spark_for_tests import backfill, spark, stream
 
 ON_SPARK = spark, stream, backfill
-MODES = {mode.__name__: mode for mode in (embedded, groups, partial, brokers, *ON_SPARK)}
+MODES = {mode.__name__: mode for mode in (embedded, groups, partial, brokers, auto, *ON_SPARK)}
 
 
 def arguments() -> argparse.Namespace:
@@ -80,6 +81,7 @@ def compare(mode, seeds, options: argparse.Namespace) -> list[int]:
             kinds = [step.kind for step in trial.pipeline.steps]
             counts.update([*kinds, f"with {len(kinds)} steps"])
             counts["partial"] += sum("partial" in step.options for step in trial.pipeline.steps)
+            counts.update(trial.counts)
             counts["with results"] += bool(trial.expected)
             counts["with results due while open"] += bool(trial.due)
             if trial.failure:

@@ -34,6 +34,7 @@ class Trial:
         self.pipeline, self.program, self.is_batch = pipeline, Program(pipeline, places), is_batch
         self.expected = bag(answer(pipeline, is_batch=is_batch))
         self.due: Counter = Counter()
+        self.counts: Counter = Counter()  # what a mode has to tell about the run
         self.moved = pipeline.last
         self.failure, self.contents, self.gaps, self.sent = "", [], [], 0
 

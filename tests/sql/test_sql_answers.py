@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from sql_auto_for_tests import auto
 from sql_driver_for_tests import Trial, brokers, drawn, embedded, groups, partial
 from sql_generator_for_tests import WEIGHTS
 
@@ -57,6 +58,14 @@ def test_pipelines_in_one_process(first, tmp_path):
 @pytest.mark.parametrize("mode", [groups, partial, brokers])
 def test_distributed_pipelines(mode, tmp_path):
     check(mode(range(41, 46), tmp_path))
+
+
+@pytest.mark.slow(ci=True)
+def test_pipelines_that_place_themselves(tmp_path):
+    check(trials := auto(range(1, 11), tmp_path))
+    for where in "small devices", "spools":
+        for when in "before the first event", "amid the events":
+            assert any(trial.counts[f"steps at {where} {when}"] for trial in trials)
 
 
 @pytest.mark.spark

@@ -18,7 +18,7 @@ from activebroker.directory.placement import automatic
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs.filters import PADDING
 from activebroker.simulation.model.job import ALIGNED, LENT, SHARED, Job, Link
-from activebroker.simulation.model.scenario import Scenario, Step
+from activebroker.simulation.model.scenario import Options, Scenario, Step
 
 MOST_BATCHES = 30  # that keep events flowing for the watch
 LONGEST_RUSH = 10.0  # seconds of frequent looks
@@ -31,6 +31,7 @@ def with_auto(scenario: Scenario, features: Collection[Feature]) -> Scenario:
         return scenario
     rng = random.Random(f"auto {scenario.seed}")
     pick, period = rng.choice, rng.choice((0.1, 0.3))
+    period = automatic.PERIOD if options.replicated else period
     look = max(period, 0.25) + 4 * options.slowest  # about the time between two
     lead, stretch = look * rng.uniform(2, 7), pick((1, 1, 2))
     steps = [replace(each, at=lead + stretch * each.at) for each in scenario.steps]
@@ -54,10 +55,12 @@ def with_auto(scenario: Scenario, features: Collection[Feature]) -> Scenario:
 
 
 @contextmanager
-def frequent_looks(job: Job) -> Iterator[None]:
-    """Let the watch look at the job's period. With so many looks, the network is never quiet."""
+def frequent_looks(job: Job, options: Options) -> Iterator[None]:
+    """Let the watch look at the job's period, at which the network is never quiet. The copies of a
+    replicated directory keep their period, since they would see a change at different inputs."""
     usual = automatic.PERIOD, automatic.LONGEST_PERIOD
-    automatic.PERIOD = automatic.LONGEST_PERIOD = job.period
+    if not options.replicated:
+        automatic.PERIOD = automatic.LONGEST_PERIOD = job.period
     try:
         yield
     finally:

@@ -141,7 +141,7 @@ class Play:
             world.soon(step.at, partial(self._do, step))
         faults.plan(scenario.faults)
         rush = min(scenario.length, LONGEST_RUSH) * self._chain.has_auto
-        with frequent_looks(self._job):
+        with frequent_looks(self._job, world.options):
             world.run_for(rush)
         world.run_for(scenario.length - rush)
         faults.heal()
