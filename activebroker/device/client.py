@@ -62,8 +62,8 @@ class Device:
         bytes of events, or its disk is full, `publish` waits. With `"drop_oldest"` the oldest
         events are dropped instead, and consumers get a gap.
     `run_filters`
-        Runs the source of filters that holders of the fabric's key have derived at `"supplier"`.
-        It needs verified TLS or loopback.
+        Runs the filters, maps and partial windows that holders of the fabric's key have derived at
+        `"supplier"`. It needs verified TLS or loopback.
     `ca`
         A PEM file with the authorities to trust in place of the system's, or an `ssl.SSLContext`.
         The file is read again when a broker's certificate is not trusted.
@@ -394,7 +394,7 @@ class DeviceSupplier:
     @property
     def filters(self) -> list[str]:
         """The derived channels whose filters run at the device now."""
-        return sorted(each.channel for each in list(self._uplink.loans.held.values()))
+        return sorted(self._uplink.loans.channels)
 
     def publish(self, content: Any, timeout: float = 60.0) -> None:
         """Put a dict or a dataclass into the spool. From then on it survives a kill.

@@ -13,6 +13,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import ClassVar
 
 from activebroker.core.errors import Cause
+from activebroker.core.streams import supplier_in
 from activebroker.directory.topology.dead_letter_ledger import Remains
 from activebroker.directory.topology.derivation import (
     Definition,
@@ -37,6 +38,7 @@ from activebroker.directory.topology.shared_objects import Home
 from activebroker.directory.topology.step_placement import StepPlacement
 from activebroker.directory.topology.supplier_records import SupplierRecords
 from activebroker.events import TypeDescription
+from activebroker.filters.event_time.placeholders import is_placeholder
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.matching.interest import interest_of
 from activebroker.matching.rights import narrowed
@@ -207,6 +209,11 @@ class _Channel(RoleTraits):
         empty if none."""
         return right
 
+    def serves(self, stream: str) -> bool:
+        """Whether a supplier's stream comes this way. Only the shard of a zone gets some streams
+        and not others."""
+        return True
+
     def outlet(self, supplier: str) -> PlacedOutlet | None:
         """The outlet of a supplier, in the supplier's own process."""
         return self.outlets.get(self.outlet_ids[supplier]) if supplier in self.outlet_ids else None
@@ -238,6 +245,7 @@ class Root(SupplierRecords, _Channel):
     last_streams: dict[str, int] = field(default_factory=dict)  # of partitions of readers that left
     devices: dict[str, Device] = field(default_factory=dict)  # by supplier, open or absent
     retired: dict[str, Device] = field(default_factory=dict)  # see `devices/devices.py`
+    supplier_zones: dict[str, str] = field(default_factory=dict)  # see `streams/supplier_zones.py`
     routing: str = DIRECT
     chosen: str = ""  # why, if the fabric has chosen that policy
     routes: Routes | None = None  # unless it is direct
@@ -394,6 +402,14 @@ class Derived(_Channel, StepPlacement):
         self.definition.envelope, self.next = envelope, None
         if not self.hidden:
             self.type = envelope.output
+
+    def serves(self, stream: str) -> bool:
+        if (shard := self.shard) is None or not shard.zones or is_placeholder(stream):
+            return True
+        return shard.serves(self.root.supplier_zones.get(supplier_in(stream)))
+
+    def passes_on(self, stream: str) -> bool:
+        return self.serves(stream) and StepPlacement.passes_on(self, stream)
 
     @property
     def mixes_streams(self) -> bool:

@@ -26,6 +26,7 @@ from activebroker.events import JSON, EventType, Json, describe, type_of
 from activebroker.fabric import connectors
 from activebroker.fabric.actor_place import pool_for
 from activebroker.fabric.channel import Channel
+from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.letter_sinks import feed_name, lacks_fields, source_spec
 from activebroker.fabric.loaded_table import SourcedTable, load_table
 from activebroker.fabric.pipelines.automatic import Auto, AutoMode
@@ -33,6 +34,7 @@ from activebroker.fabric.pipelines.tables import makes_same_rows
 from activebroker.fabric.requests.derivation import Packed, Wanted, pack_steps
 from activebroker.fabric.requests.division import in_groups, is_several, places_of
 from activebroker.fabric.requests.since import Since, starts
+from activebroker.fabric.requests.zones import check_in_zones
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.stream_join import derive_from, for_parents
 from activebroker.fabric.table_handle import Key, TableHandle
@@ -89,6 +91,7 @@ class Recorded:
     wanted: Wanted | None = None
     pack: Callable[..., Packed] | None = None  # its filter, for other parents
     places: Readers | None = None  # among which a source or a sink has asked to be divided
+    in_zones: bool = False  # it runs at `EachZone`, or its first half does
 
     @property
     def on_spark(self) -> bool:
@@ -237,15 +240,12 @@ class RecordingFabric:
         return last.auto
 
     def central_brokers(self) -> list[str]:
-        """The brokers for `Auto()`: those that it had, which may only be away, and the present ones
-        in the zone of the directory that are outside all sites."""
-        status, last = self._real.status(), self._last
-        brokers = [each for each in status.members if each.broker]
-        brokers = [each for each in brokers if not each.site] or brokers
-        zones = {each.zone for each in brokers if each.name in status.registrars}
-        zones = zones or {each.zone for each in brokers[:1]}
+        """The brokers for `Auto()`: those that it had, which may only be away, and those of the
+        central zone."""
+        last = self._last
         earlier = last.place.brokers if last.auto == "all" and last.place else ()
-        return [*dict.fromkeys([*earlier, *sorted(e.name for e in brokers if e.zone in zones)])]
+        zones = self._real.request(ReadPipeline(self.recording.pipeline)).zones
+        return [*dict.fromkeys([*earlier, *next(iter(zones.values()), ())])]
 
     def take_tables(self, filter: object) -> None:
         """Note the tables of files and URLs that a filter reads, before it is packed."""
@@ -375,12 +375,15 @@ class RecordedChannel(Channel):
             starts(wanted.since),
             pool=pool,
         )
+        if in_zones := isinstance(wanted.at, EachZone):
+            check_in_zones(packed, wanted)
         recorder.recording.backfill = wanted.backfill or recorder.recording.backfill
         warn_of_unsaved_state(packed.filter, packed.envelope)
         inputs = tuple(recorder.channel(each).type for each in parents)
         pack = partial(pack_steps, wanted=wanted, key=recorder.signing_key)
         channel = recorder.add_channel(
-            Recorded(step, packed, inputs, wanted=wanted, pack=pack), packed.output
+            Recorded(step, packed, inputs, wanted=wanted, pack=pack, in_zones=in_zones),
+            packed.output,
         )
         channel.extraction = packed.extraction
         return channel

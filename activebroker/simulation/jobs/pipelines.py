@@ -85,7 +85,7 @@ class Applies:
         if options.lease or (options.restarts and not options.data):
             return  # all of a pipeline is kept
         own = [e for e in chain.links[: chain.depth] if e.kind != "log"]
-        own = [each for each in own if chain.is_split(each) or not (each.partial or each.shards)]
+        own = [e for e in own if chain.is_split(e) or not (e.partial or e.is_divided)]
         links = [each for bit, each in enumerate(own) if (step.object | 1) >> bit & 1]
         links = [each for each in links if upgrades and not each.partial]
         kinds = {each.kind for each in links}
