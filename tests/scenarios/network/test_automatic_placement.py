@@ -14,10 +14,11 @@ from activebroker.events import describe, encode
 from activebroker.filters import FIFOFilter
 from activebroker.node.status.traffic import TrafficMeter
 from activebroker.protocol.pipelines import Revision, Step
-from activebroker.protocol.requests import ApplyPipeline
+from activebroker.protocol.requests import ApplyPipeline, Reconfigure
 from activebroker.shipping.analysis.predicates import analyse
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.shipping.packer import pack
+from activebroker.shipping.upgrades.next_version import pack_successor
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import ITEM, KEY, Count, Item
 from activebroker.simulation.world.spools import Spooled
@@ -32,6 +33,14 @@ class Strip(FIFOFilter):
 
     def enqueue(self, event):
         super().enqueue(event.replace(Item(event.content.n, 0, event.content.trace, b"")))
+
+
+class CountingStrip(FIFOFilter):
+    seen = 0
+
+    def enqueue(self, event):
+        self.seen += 1
+        super().enqueue(event.replace(Item(event.content.n, 0, f"/{self.seen}", b"")))
 
 
 class Bursts(FIFOFilter):
@@ -148,7 +157,8 @@ def test_the_first_half_of_a_window_moves_to_a_spool_and_stays():
 
 
 def test_a_restart_keeps_auto_and_the_place_that_a_user_has_chosen():
-    plant = Plant(step("pinned", Strip), step("free", Strip), data=True)
+    steps = step("free", Strip), step("pinned", Bursts(0), "free")
+    plant = Plant(*steps, data=True)
     plant.move("pinned", "hub")
     net, old = plant.net, plant.directory
     net.end_process(plant.host("hub"))
@@ -157,30 +167,12 @@ def test_a_restart_keeps_auto_and_the_place_that_a_user_has_chosen():
         net.start(name)
     net.run_until(lambda: all(each.joined for each in net.hosts.values()))
     assert plant.directory is not old
-    plant.subscribe("west", "free")
-    plant.flow(20, source := plant.supplier("east", "A"))
-    assert (plant.places("pinned"), plant.derived("pinned").placement.is_automatic) == (
-        ["hub"],
-        False,
-    )
-    assert plant.derived("free").placement.is_automatic
-    plant.apply(step("pinned", Strip), step("free", Strip))
     plant.subscribe("west", "pinned")
-    plant.flow(20, source)
-    assert plant.places("pinned") == plant.places("free") == ["east"]
-
-
-def test_the_watch_continues_after_a_restart():
-    plant = Plant(step("strip", Strip), data=True)
-    net = plant.net
-    net.end_process(plant.host("hub"))
-    net.run_until(lambda: not net.alive())
-    for name in net.hosts:
-        net.start(name)
-    net.run_until(lambda: all(each.joined for each in net.hosts.values()))
-    plant.subscribe("west", "strip")
-    plant.flow(20, plant.supplier("east", "A"))
-    assert plant.places("strip") == ["east"]
+    plant.flow(15, plant.supplier("east", "A"))
+    assert [plant.places(each.name) for each in steps] == [["east"], ["hub"]]
+    assert [plant.derived(each.name).placement.is_automatic for each in steps] == [True, False]
+    plant.apply(*steps)
+    assert plant.derived("pinned").placement.is_automatic
 
 
 def test_a_place_that_has_refused_a_step_is_tried_again_only_after_a_rest():
@@ -221,3 +213,27 @@ def test_state_leaves_the_suppliers_when_one_comes_without_a_spool():
     plant.flow(20, device, plant.supplier("west", "B"))
     assert plant.places("count") == plant.places("strip") == ["hub"]
     assert plant.numbers() == list(range(60)) and plant.numbers("B") == list(range(40))
+
+
+def test_state_that_a_user_has_moved_to_a_supplier_leaves_it_once_auto_has_the_step():
+    steps = step("count", Count), step("strip", Strip, "count")
+    plant = Plant(*steps)
+    source = plant.supplier("east", "A")
+    for each in steps:
+        plant.move(each.name, "supplier")
+    plant.apply(*steps)
+    plant.flow(10, source)
+    assert plant.places("count") == plant.places("strip") == ["hub"]
+    assert plant.numbers() == list(range(20))
+
+
+def test_a_step_that_gets_state_by_an_upgrade_leaves_a_supplier_without_a_spool():
+    plant = Plant(old := step("strip", Strip))
+    plant.flow(10, source := plant.supplier("east", "A"))
+    assert plant.places("strip") == ["east"]
+    new = pack_successor(old.envelope, CountingStrip, None, [("x", ITEM)], key=KEY).envelope
+    upgrade = Reconfigure("strip", new, "west", plant.patience, True)
+    plant.apply(replace(old, envelope=new), upgrades=(upgrade,))
+    plant.flow(10, source)
+    assert plant.places("strip") == ["hub"]
+    assert plant.sink.traces[20:] == [f"{20 + n}/{1 + n}" for n in range(20)]
