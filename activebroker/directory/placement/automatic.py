@@ -10,13 +10,14 @@ can move, is in `fabric/pipelines/automatic.py`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
 from activebroker.core import coverage
 from activebroker.core.errors import ActiveBrokerError, Cause
 from activebroker.core.timeouts import CHANGE_TIMEOUT
+from activebroker.directory.placement.eligibility import why_unsafe
 from activebroker.directory.placement.explanations import advise, explain
 from activebroker.directory.placement.measurements import Measurements, StepLoad
 from activebroker.directory.placement.moves import PASSING, MoveCoordinator
@@ -50,6 +51,7 @@ MARKERS = NEARER, STATE_NEARER, AWAY, ACROSS = (  # for the simulator's coverage
     "Auto moves a step from its suppliers",
     "Auto moves a step between brokers",
 )
+LOOK_FAILED = "a look of Auto has raised an unforeseen error"
 Submit = Callable[[Move, Done, str, Change[object]], None]
 
 
@@ -192,6 +194,9 @@ class AutomaticPlacement:
         surveyor = Surveyor(
             context, steps, watch.measured, central, _is_mobile, barred, watch.costs
         )
+        if (retreat := self._retreat(surveyor, barred)).moves:
+            yield from self._carry_out(watch, surveyor, retreat)
+            return False
         decision = watch.placer.decide(context.now, surveyor.survey) if has_news else Decision()
         soon = dict.fromkeys((*watch.placer.wanted, *decision.moves), SOON)
         watch.explained = explain(surveyor, watch.failures | soon)
@@ -200,7 +205,19 @@ class AutomaticPlacement:
         yield from self._carry_out(watch, surveyor, decision)
         return not watch.placer.is_pending and any(e.value for e in watch.measured.rates.values())
 
+    def _retreat(self, surveyor: Surveyor, barred: Collection[MoveTo]) -> Decision:
+        """Return the move that takes a step from suppliers that could lose its state, whatever that
+        costs. A user may have put the step there, or an upgrade may have given it state."""
+        for step in surveyor.steps.values():
+            if _is_mobile(step) and is_at_suppliers(step) and step.stages:
+                moves = (MoveTo(step.name, each) for each in surveyor.central)
+                move = next((each for each in moves if each not in barred), None)
+                if move and (why := why_unsafe(self._context, step)):
+                    return Decision((move,), why)
+        return Decision()
+
     def _looked(self, watch: Watch, is_at_rest: object, error: ActiveBrokerError | None) -> None:
+        coverage.hit(LOOK_FAILED, type(error) is ActiveBrokerError)
         watch.period = min(1.5 * watch.period, LONGEST_PERIOD) if is_at_rest else PERIOD
         watch.due = self._context.now + watch.period
 
@@ -209,7 +226,8 @@ class AutomaticPlacement:
         context, layout = self._context, Layout(surveyor.survey)
         for move in decision.moves:
             step, at = surveyor.steps[move.channel], layout.at[move.channel]
-            to = SUPPLIER if layout.places[move.to].is_device else move.to
+            is_near = move.to in layout.places and layout.places[move.to].is_device
+            to = SUPPLIER if is_near else move.to
             body = Move(step.name, to, context.me, CHANGE_TIMEOUT)
             change = self._move_if_due(watch, surveyor, step, body)
             try:

@@ -101,7 +101,9 @@ class Measurements:
         self._asked_at |= dict.fromkeys(asked, context.now)
         stages = [id for step in steps for id, e in step.stages.items() if e.node in hosts]
         stages, self._stages = self._stages, stages
-        if stages != self._stages:  # what steps do during a move says nothing about them
+        # What steps do during a move says nothing about them. At the first look, nodes may answer
+        # for the time since an earlier watch.
+        if stages != self._stages or seconds == math.inf:
             self._reports.clear()
             return False
         reports = self._reports | dict(zip(asked, answers, strict=True))

@@ -70,7 +70,7 @@ def frequent_looks(job: Job, options: Options) -> Iterator[None]:
 def _links(rng: random.Random, job: Job, has_source: int) -> tuple[Link, ...]:
     """Insert the step that resizes among the first links, often after one with state."""
     links = [replace(e, at_supplier=False) if e.kind in LENT else e for e in job.links]
-    if has_source or (job.asks and job.has("log", upto=1)):
+    if has_source or any(each.in_zones for each in links) or (job.asks and job.has("log", upto=1)):
         return tuple(links)
     near = [*takewhile(lambda e: not (e.groups or e.kind in (*SHARED, "union", "log")), links[:-1])]
     new = [Link("resize", rng.randrange(64))]

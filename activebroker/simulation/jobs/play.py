@@ -11,7 +11,7 @@ from activebroker.core.coverage import recording
 from activebroker.core.errors import Cause
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import LOST_AFTER
-from activebroker.directory.placement.automatic import MARKERS
+from activebroker.directory.placement.automatic import LOOK_FAILED, MARKERS
 from activebroker.node.blocks.block_cache import SWEEP
 from activebroker.node.dataplane.state_transfer import AHEAD
 from activebroker.protocol.members import BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, Revoke
@@ -122,6 +122,8 @@ class Play:
             try:
                 self._run(faults)
             finally:
+                if LOOK_FAILED in self._reached:
+                    self._world.violated("crash", LOOK_FAILED)
                 self._world.counts.update(f"jobs in which {e}" for e in MARKERS if e in self._reached)
 
     def _run(self, faults: Faults) -> None:

@@ -237,3 +237,11 @@ def test_a_step_that_gets_state_by_an_upgrade_leaves_a_supplier_without_a_spool(
     plant.flow(10, source)
     assert plant.places("strip") == ["hub"]
     assert plant.sink.traces[20:] == [f"{20 + n}/{1 + n}" for n in range(20)]
+
+
+def test_a_new_revision_measures_from_its_own_first_look(caplog):
+    plant = Plant(strip := step("strip", Strip))
+    plant.flow(10, source := plant.supplier("east", "A"))
+    plant.apply(strip)
+    plant.flow(5, source)
+    assert plant.places("strip") == ["east"] and not caplog.records
