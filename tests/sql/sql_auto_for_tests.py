@@ -13,7 +13,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from sql_driver_for_tests import PATIENCE, Trial, conclude, drawn, for_each
-from sql_model_for_tests import Pipeline
+from sql_model_for_tests import GRIDS, Pipeline, Step
 
 import activebroker as ab
 from activebroker.device import Device
@@ -22,6 +22,7 @@ from activebroker.storage.directory import DataDirectory
 from derivation.layout import Layout, Survey
 from derivation.placer import Decision, Placer
 
+PANES = {"Count", "Sum", "Min", "Max", "Mean"}  # that small devices compute
 SETTLING = 5.0  # seconds, at most, for which events wait until the steps have moved
 
 
@@ -94,16 +95,31 @@ class AutoTrial(Trial):
         small = [getattr(each.own, "filters", ()) for each in self.suppliers.values()]
         found = {
             "small devices": len({name for names in small for name in names}),
-            "spools": sum(e.get("at") == "supplier" and not e.get("at_devices") for e in own),
+            "spools": sum(e.get("at") == "supplier" and not e["instead"] for e in own),
         }
         for where, number in found.items():
             self.counts[f"steps at {where} {when}"] += number
 
 
+def begins_near(pipeline: Pipeline) -> bool:
+    """Whether a step could run at small devices, by its kind; true of any for every fourth seed."""
+
+    def is_near(step: Step) -> bool:
+        (parent, *_), options = step.parents, step.options
+        if step.kind in GRIDS:
+            functions = {each.function for each in options["measures"].values()}
+            return functions <= PANES and (not parent.parents or is_near(parent))
+        return step.kind == "map" and not parent.parents
+
+    kinds = (("map",), GRIDS, GRIDS)
+    wanted = kinds[pipeline.seed % 4 - 1]
+    return not pipeline.seed % 4 or any(e.kind in wanted and is_near(e) for e in pipeline.steps)
+
+
 def auto(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
     """The steps of even seeds go to the suppliers before the first event, and the others amid the
     events. Those of every third seed then leave, and return during the last events."""
-    trials = [AutoTrial(drawn(seed, {*without, "unnamed"})) for seed in seeds]
+    trials = [AutoTrial(drawn(seed, {*without, "unnamed"}, begins_near)) for seed in seeds]
     wishes, key = Wishes(), ab.generate_key()
 
     def settle(near, when: str) -> None:
@@ -120,7 +136,7 @@ def auto(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
         timings = {"PERIOD": 0.25, "LONGEST_PERIOD": 0.25}
         stack.enter_context(patch.multiple(automatic, Placer=wishes.placer, **timings))
         stack.callback((data := DataDirectory(folder / "hub")).close)
-        broker = ab.serve("hub", "tcp://127.0.0.1:*", key, data=data, replicated=False)
+        broker = ab.serve("hub", "tcp://127.0.0.1:*", key, data=data)
         stack.callback(broker.stop)
         how = {"http": ab.Http("127.0.0.1:0"), "spool": folder / "spool"}
         fabric = stack.enter_context(ab.connect(broker.transport.address, key, **how))

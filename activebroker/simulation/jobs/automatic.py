@@ -33,19 +33,20 @@ def with_auto(scenario: Scenario, features: Collection[Feature]) -> Scenario:
     pick, period = rng.choice, rng.choice((0.1, 0.3))
     period = automatic.PERIOD if options.replicated else period
     look = max(period, 0.25) + 4 * options.slowest  # about the time between two
-    lead, stretch = look * rng.uniform(2, 7), pick((1, 1, 2))
+    lead, stretch = look * rng.uniform(2, 10), pick((1, 1, 2))
     steps = [replace(each, at=lead + stretch * each.at) for each in scenario.steps]
     faults = [replace(each, at=lead + stretch * each.at) for each in scenario.faults]
     times = [each.at for each in steps] + [each.at for each in faults]
-    for _ in range(pick((0, 1, 1, 2))):
-        steps.append(Step(max(lead, pick(times) - look * rng.uniform(0, 6)), "resize"))
+    resized = 0.0
+    for _ in range(pick((0, 1, 1, 1, 2))):  # mostly once the steps have followed the last size
+        steps.append(Step(resized := resized + look * rng.uniform(4, 8), "resize"))
     if not job.has(*ALIGNED) and rng.random() < 0.5:  # a newcomer's events could be late
         steps.append(Step(pick(times) + look * rng.random(), "open supplier"))
         if rng.random() < 0.4:
             steps.append(Step(steps[-1].at + 2 * look, "close supplier", object=-1))
     if job.live < len(job.links):
         steps.append(Step(pick(times) + look, "apply"))
-    end = min(max(times), lead + 3.0) + 5 * look
+    end = max(min(max(times), lead + 3.0), resized) + 5 * look
     steps.append(Step(0.0, "publish", 0, 0, pick((1, 2)), 0, min(MOST_BATCHES, int(5 * end)), end))
     job = replace(job, links=_links(rng, job, options.partitions), period=period)
     job = replace(job, patience=pick((0.0, 0.0, 0.3)), is_padded=rng.random() < 0.8)

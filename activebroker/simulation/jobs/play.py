@@ -124,7 +124,9 @@ class Play:
             finally:
                 if LOOK_FAILED in self._reached:
                     self._world.violated("crash", LOOK_FAILED)
-                self._world.counts.update(f"jobs in which {e}" for e in MARKERS if e in self._reached)
+                self._world.counts.update(
+                    f"jobs in which {e}" for e in MARKERS if e in self._reached
+                )
 
     def _run(self, faults: Faults) -> None:
         world, scenario = self._world, self._scenario
