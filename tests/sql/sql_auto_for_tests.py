@@ -18,6 +18,7 @@ from sql_model_for_tests import GRIDS, Pipeline, Step
 import activebroker as ab
 from activebroker.device import Device
 from activebroker.directory.placement import automatic
+from activebroker.fabric.broker.startup import founding_head
 from activebroker.storage.directory import DataDirectory
 from derivation.layout import Layout, Survey
 from derivation.placer import Decision, Placer
@@ -136,7 +137,9 @@ def auto(seeds, folder: Path, without=(), patience=PATIENCE) -> list[Trial]:
         timings = {"PERIOD": 0.25, "LONGEST_PERIOD": 0.25}
         stack.enter_context(patch.multiple(automatic, Placer=wishes.placer, **timings))
         stack.callback((data := DataDirectory(folder / "hub")).close)
-        broker = ab.serve("hub", "tcp://127.0.0.1:*", key, data=data)
+        broker = ab.serve(
+            "hub", "tcp://127.0.0.1:*", key, data=data, head=founding_head(data.head, "hub")
+        )
         stack.callback(broker.stop)
         how = {"http": ab.Http("127.0.0.1:0"), "spool": folder / "spool"}
         fabric = stack.enter_context(ab.connect(broker.transport.address, key, **how))
