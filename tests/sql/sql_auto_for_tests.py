@@ -59,6 +59,7 @@ class Closing:
 
     def close(self) -> None:
         is_small = hasattr(self.own, "filters")
+        self.flush(PATIENCE, acknowledged=True)  # `close` alone waits only a few seconds
         self.own.close(keep=False, **{"timeout": PATIENCE} if is_small else {})
 
 
