@@ -106,6 +106,7 @@ class Feature(StrEnum):
     CLONED_SPOOL = auto()  # likewise, a second process with a spool
     WRONG_CLOCK = auto()  # of one supplier, at aligned filters without `max_jump`
     EACH_ZONE = auto()  # the first filters have a shard for each zone
+    AUTO = auto()  # the chain is applied with `Auto`, whose watch moves its steps
 
 
 F = Feature
@@ -158,6 +159,7 @@ PROBABILITIES: dict[Feature, float] = dict.fromkeys(Feature, 0.07) | {
     F.PLANNED_STOP: 0.15,
     F.AUTO_OFFLOAD: 0.1,
     F.PIPELINE: 0.2,
+    F.AUTO: 0.1,
     F.LIVENESS: 0.12,
     F.THREE_BROKERS: 0.12,
     F.READERS: 0.5,  # of the jobs that have a source anyway
@@ -218,6 +220,7 @@ WITHOUT_HISTORY = F.SOURCE, F.NUMBERED, F.FULL_SPOOL, F.CAUSAL, F.SMALL_DEVICE, 
 WITHOUT_SHARDS = F.REPLAY, F.HISTORY, F.MAX_JUMP
 # The shard of a zone starts with live events, and its union allows no hooks downstream.
 WITHOUT_ZONES = F.REPLAY, F.HISTORY, F.HOOKS
+CENTRAL = F.SOURCE, F.ROUTING, F.CAUSAL  # with these, `Auto` moves no step to the suppliers
 OF_A_REQUEST = {
     F.NUMBERED: Property.PUBLISH_ONCE,
     F.RULES: Property.EACH,
@@ -238,6 +241,8 @@ def are_allowed(features: Iterable[Feature]) -> bool:
     if {F.CLONED_SPOOL, F.FULL_SPOOL} <= present:  # the oracle counts drops for one disk
         return False
     if {F.WRONG_CLOCK, F.MAX_JUMP} <= present:  # that guard wants dates, which jobs lack
+        return False
+    if {F.AUTO, F.LEASE} <= present:  # all of a pipeline is kept
         return False
     if F.SHARDS in present and not present.isdisjoint(WITHOUT_SHARDS):
         return False
@@ -265,6 +270,11 @@ def draw_features(
     own = random.Random(chances[F.DATA])
     drawn += [each for each in list(Feature)[OWN_STREAM:] if own.random() < PROBABILITIES[each]]
     drawn += [F.PREDICATE_SET] * (chances[F.RULES] < PROBABILITIES[F.RULES] / 2)
+    if F.AUTO in (*forced, *drawn):  # state goes to suppliers only with spools and data
+        own = random.Random(chances[F.MOVE])
+        drawn += [F.SPOOL, F.DATA] * (own.random() < 0.5) + [F.PIPELINE] * (own.random() < 0.3)
+        if own.random() < 0.6:
+            drawn = [e for e in drawn if with_needs([e]).isdisjoint(CENTRAL)]
     features = with_needs(forced)
     for feature in drawn:
         if feature in VARIANTS and NEEDS[feature][0] not in features:
