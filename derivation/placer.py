@@ -29,6 +29,7 @@ from derivation.split import MoveTo
 GOAL = 0.9  # of the limit: to this level brokers are relieved and filled, with room for noise
 DEVICE_GOAL = 0.5  # to which devices are filled, since their own work comes on top
 MARGIN = 0.1  # of the bytes around some steps, that their move has to save
+LEAST_SAVING = 5.0  # bytes a second; a move itself takes thousands
 RELAPSE = 4  # how many times longer a step waits after a return that did not last
 LONGEST_HOLD = 3600.0  # seconds
 K = TypeVar("K", bound=Hashable)
@@ -174,7 +175,7 @@ class _Planner:
         moved = [each.channel for each in layout.moves_from(before)]
         saved = before.cost(moved) - layout.cost(moved)
         is_fit = all(layout.room(e) >= min(0, before.room(e)) for e in layout.places)
-        if not is_fit or saved <= MARGIN * before.cost(moved):
+        if not is_fit or saved <= max(LEAST_SAVING, MARGIN * before.cost(moved)):
             return Decision()
         return Decision(layout.moves_from(before), f"that saves {rate_text(saved)}")
 

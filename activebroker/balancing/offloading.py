@@ -60,7 +60,7 @@ def decide(state: Offloading, strain: Strain, now: float) -> Offloading:
     loads = {_OWN.name: min(share, 2.0) if strain.relief == "none" else 2.0, _BROKER.name: 0.0}
     work = Step(_WORK, at.name, 2.0 * is_behind, None, (*loads,), loads)
     # The user has chosen the supplier, so the work counts as saving bytes there.
-    survey = Survey((_OWN, _BROKER), (work,), (Stream(_OWN, _WORK, 1.0),))
+    survey = Survey((_OWN, _BROKER), (work,), (Stream(_OWN, _WORK, 1e6),))
     if not state.placer.decide(now, survey).moves:
         return state
     if is_behind:

@@ -543,6 +543,7 @@ class Directory:
             case Reconfigure():
                 parts = self.context, self._wiring, self._placement
                 change = reconfigure(*parts, body, self._upgrades)
+                change = self._automatic.changing(body, change)
                 return self._at_readers.changing(body.channel, change, body.patience)
 
     def tick(self, silent: Iterable[str] = ()) -> None:

@@ -29,7 +29,7 @@ from activebroker.filters.event_time.operator import (
 )
 from activebroker.filters.event_time.ordered import COUNTS, Verdicts
 from activebroker.filters.event_time.settings import Span, Watermark, length
-from activebroker.filters.event_time.timescale import Time, TimeScale
+from activebroker.filters.event_time.timescale import Mask, Time, TimeScale
 from activebroker.filters.source.values import NotData
 from activebroker.pickling.identity import is_equal
 from activebroker.shipping.analysis.projection import Reads, of_function
@@ -56,6 +56,7 @@ from activebroker.windows.partial import (
     HASH,
     PaneMerger,
     Panes,
+    are_marks,
     first_columns,
     has_plain_keys,
     partial_columns,
@@ -166,6 +167,7 @@ class Aggregate(Operator):
         watermark, plain = self.watermark, (Count, Sum, Min, Max, Mean)
         has_clock = watermark.idle_timeout is not None or self.__emit_every__ is not None
         is_plain = type(self) is Aggregate and type(self.window) in (Tumbling, Hopping)
+        is_plain &= self.where is None  # late events that it excludes would become dead letters
         return is_plain and not has_clock and {*map(type, self.aggregates.values())} <= {*plain}
 
     def __silence__(self, inputs: Inputs) -> str:
@@ -615,6 +617,9 @@ class FinalAggregate(Half):
         if self.whole.__late__ not in BY_WINDOW:
             return None
         return lambda times, places: np.ones(len(times), np.bool_)  # `PaneMerger` decides
+
+    def __advancing__(self) -> Callable[[Batch], Mask] | None:
+        return are_marks
 
     def __max_jump_above__(self) -> Span | None:
         return self.whole.watermark.max_jump

@@ -9,6 +9,9 @@ pane with an event, the supplier sends
 The marks are what advances time below, where no event arrives. They follow from the events alone,
 so recovery repeats them. An OPEN without its CLOSE shows that a supplier's events are missing.
 
+Only marks advance time. When a stream ends, its panes beyond the watermark are sent without marks,
+so their windows stay open for other suppliers, as those of an undivided window do.
+
 Stragglers leave with the pane of their place. If they belong to other windows than that pane, they
 have a STATE of their own, whose `until` is before its `at`, and says where they belong.
 
@@ -34,12 +37,13 @@ import pyarrow as pa
 from activebroker.core.errors import EventRefused, InvalidFilter, error_line
 from activebroker.core.names import behind_shard
 from activebroker.core.streams import replay_suffix, supplier_in
+from activebroker.events import Batch
 from activebroker.events.columns.generic import annotation_of
 from activebroker.events.paths import ComputedField
 from activebroker.events.small_batch import Ints
 from activebroker.filters.event_time.operator import Context
 from activebroker.filters.event_time.ordered import Ordered
-from activebroker.filters.event_time.timescale import Time, Times
+from activebroker.filters.event_time.timescale import Mask, Time, Times
 from activebroker.pickling.namespace import current
 from activebroker.runners.partitioned.key_hash import group_of
 from activebroker.state.format import dumps, loads
@@ -162,6 +166,8 @@ class Panes:
         self.from_device = DevicePanes(binding, first_columns(binding, added))
         # The pane that is open: its start and end, and the time and the number of its last event.
         self._pane: list[Any] | None = None
+        self._is_ending = False  # see `pass_watermark`
+        self._marked: list[Any] | None = None  # the pane that was open when that began
 
     def process(self, events: Ordered) -> None:
         self.advance(events.times[0].item())
@@ -215,6 +221,10 @@ class Panes:
         if self._pane is not None and watermark >= self._pane[1]:
             self._close(self._pane[1])
 
+    def pass_watermark(self) -> None:
+        """Note that the stream has ended, and that all further events are beyond its watermark."""
+        self._is_ending, self._marked = self._closing == CLOSE, self._pane and [*self._pane]
+
     def finish(self) -> None:
         if self._pane is not None:  # its CLOSE must not make another supplier's part late
             self._close(self._pane[2 if self._sessions else 0])
@@ -249,6 +259,16 @@ class Panes:
         self._closed.clear()
         starts, mark, at, until, times, numbers = map(np.concatenate, zip(*heads, strict=True))
         order = np.lexsort((numbers, mark, starts))
+        if self._is_ending:
+            is_sent = mark == STATE
+            if (pane := self._marked) is not None:  # its OPEN has been sent
+                is_last = (mark == CLOSE) & (starts == pane[0])
+                at, is_sent = (
+                    np.where(is_last, pane[2 if self._sessions else 0], at),
+                    is_sent | is_last,
+                )
+            if not len(order := order[is_sent[order]]):
+                return
         values = [*map(Values, (mark, at, until)), *self._bodies(bodies, mark == STATE)]
         self._output.add([each.take(order) for each in values], times[order], numbers[order])
 
@@ -322,6 +342,12 @@ class Panes:
         self._engine.load(parts)
         self._pane = parts["open pane"] and list(parts["open pane"])
         self.from_device.rows = dict(parts.get("device panes", {}))
+
+
+def are_marks(batch: Batch) -> Mask:
+    """Return which rows of partial results advance time."""
+    marks: Mask = batch.columns["mark"].to_numpy() != STATE
+    return marks
 
 
 class PaneMerger:

@@ -239,6 +239,8 @@ class Applier:
                 # A stopped table is first, since its readers cannot restart without it.
                 if failure := (yield from self.upgrades.revive(table, envelope, body.patience)):
                     raise error_of(table, failure)
+            for own in body.upgrades:
+                yield from self.automatic.before_change(own)
             if self._is_single(body, new, bool(added or removed)):
                 for own in body.upgrades:
                     yield from reconfigure(context, self.wiring, self.placement, own, self.upgrades)

@@ -33,7 +33,7 @@ from activebroker.directory.topology.roles import PartialAggregator
 from activebroker.directory.topology.spools import is_at_suppliers
 from activebroker.protocol.pipelines import Revision
 from activebroker.protocol.placement import PlacementReport, StepPlace
-from activebroker.protocol.requests import Move
+from activebroker.protocol.requests import Move, Reconfigure
 from activebroker.protocol.sources import Readers
 from derivation.layout import Layout
 from derivation.placer import LONGEST_HOLD, Decision, Placer, Timing
@@ -114,6 +114,21 @@ class AutomaticPlacement:
         for step in (each for whole in steps for each in whole.steps) if central else ():
             if step.placement.is_automatic and is_at_suppliers(step) and not step.closed:
                 yield from self._move(step, Move(step.name, central[0], self._context.me, patience))
+
+    def before_change(self, body: Reconfigure) -> Change[None]:
+        """Move an automatic step to a central place if its suppliers could lose the state of its
+        next version. Raises MoveFailed."""
+        step = self._context.graph.channels.get(body.channel)
+        if isinstance(step, Derived) and _is_mobile(step) and is_at_suppliers(step):
+            own = (each for each in self._watches.values() if step.whole.name in each.names)
+            central = next(map(self._central, own), [])
+            if central and why_unsafe(self._context, step, body.envelope):
+                move = Move(step.name, central[0], self._context.me, body.patience)
+                yield from self._move(step, move)
+
+    def changing(self, body: Reconfigure, change: Change[None]) -> Change[None]:
+        yield from self.before_change(body)
+        yield from change
 
     def pinning(self, body: Move) -> Change[None]:
         """Carry out a user's move. The step is then no longer automatic, until the next apply."""

@@ -9,6 +9,7 @@ from activebroker.directory.topology.parts import SUPPLIER, PlacedOutlet
 from activebroker.directory.topology.spools import has_small_devices
 from activebroker.filters.needs import Needs
 from activebroker.protocol.specs import CAUSAL, DIRECT
+from activebroker.shipping.envelopes.signed_envelope import Envelope
 
 NO_SPOOL = "it may have state, and a supplier has no spool to store it"
 
@@ -46,16 +47,17 @@ def why_not_at_suppliers(context: DirectoryContext, step: Derived) -> str:
     return why or why_unsafe(context, step)
 
 
-def why_unsafe(context: DirectoryContext, step: Derived) -> str:
-    """Why the present suppliers could lose the state of a step, or of the filters that a move takes
-    along. With small devices, the stage stays at a broker for all other suppliers."""
+def why_unsafe(context: DirectoryContext, step: Derived, version: Envelope | None = None) -> str:
+    """Why the present suppliers could lose the state of a step or of its next `version`, or of
+    the filters that a move takes along. With small devices, the stage stays at a broker for all
+    other suppliers."""
     children = context.graph.children(step)
     beside = [
         e for e in children if e.at == SUPPLIER and not (e.closed or e.placement.is_automatic)
     ]
     if why := next(filter(None, (why_unsafe(context, each) for each in beside)), ""):
         return why
-    envelope = step.envelope
+    envelope = version or step.envelope
     if has_small_devices(step.root) or (envelope.is_independent and not envelope.lineage.carries):
         return ""
     if not all(each.spooled for each in suppliers_of(step)):

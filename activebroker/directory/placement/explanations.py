@@ -9,6 +9,7 @@ from activebroker.directory.placement.eligibility import NO_SPOOL, why_central
 from activebroker.directory.placement.surveys import Surveyor
 from activebroker.directory.topology.channels import Derived
 from activebroker.directory.topology.parts import SUPPLIER
+from activebroker.directory.topology.spools import has_small_devices, holders
 from activebroker.protocol.placement import StepPlace
 from derivation.layout import Layout, Stream
 from derivation.placer import plan, rate_text
@@ -24,9 +25,16 @@ def explain(surveyor: Surveyor, failures: Mapping[MoveTo, str]) -> dict[str, Ste
         if not step.placement.is_automatic:
             continue
         place, saves = layout.places[layout.at[name]], _saving(surveyor, layout, name)
-        if place.is_device or place.zone != surveyor.home:
+        if place.is_device and has_small_devices(step.root) and not holders(step):
+            why, saves = "It is offered to the small devices, and none of them runs it now.", 0.0
+        elif place.is_device or place.zone != surveyor.home:
             near = "at its suppliers" if place.is_device else f"in zone {place.zone!r}"
-            gain = f"saves {rate_text(saves)}" if saves > 0 else "lets another step save bytes"
+            gain = f"saves {rate_text(saves)}"
+            if not (holders(step) or surveyor.has_input(step)):
+                gain, saves = "saves nothing while no events come", 0.0
+            elif saves <= 0:
+                is_above = len(layout.branch(name)) > 1
+                gain = "lets another step save bytes" if is_above else "saves nothing at present"
             why = f"It runs {near}, which {gain}."
         else:
             failure = (text for move, text in failures.items() if move.channel == name)

@@ -7,9 +7,10 @@ others count as those do. Small devices are not asked: their port's node has the
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby, islice
 from typing import NamedTuple
 
 from activebroker.core.timeouts import DISTANT_TIMEOUT, HEARTBEAT, REPORT_TIMEOUT
@@ -21,6 +22,8 @@ from activebroker.protocol.placement import NodeTraffic, ReportTraffic
 from activebroker.protocol.versions import PLACEMENT
 
 SAMPLE = 4  # suppliers that a look asks for being the busiest; and as many for being next
+BURST = 3  # a burst has over so many times the usual rate, in so many looks at most
+MEMORY = 120  # looks in which bursts are remembered
 
 
 class Edge(NamedTuple):
@@ -37,21 +40,43 @@ ALL = "all events"
 
 @dataclass(slots=True)
 class Rate:
-    """Bytes a second of a stream that may come in bursts, as from a window. A burst counts for the
-    whole time since the one before."""
+    """Bytes a second of a stream that may come in bursts, as from a window.
+
+    The value follows a lasting change at once. But a burst after silence counts for the whole time
+    since the one before, and bursts above a trickle count as their average.
+    """
 
     value: float = 0.0
+    _steady: float = 0.0  # the value without bursts above a trickle
     _burst: float = 0.0
     _silence: float = 0.0  # seconds since
+    _looks: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=MEMORY))
 
     def add(self, rate: float, seconds: float, has_input: bool) -> None:
         """Without input, silence says nothing about a step, so the value stays."""
         self._silence += seconds
         if rate:
             self._burst = rate * seconds
-            self.value, self._silence = self._burst / self._silence, 0.0
+            self._steady, self._silence = self._burst / self._silence, 0.0
         elif has_input:
-            self.value = min(self.value, self._burst / self._silence)
+            self._steady = min(self._steady, self._burst / self._silence)
+        else:
+            return
+        self._looks.appendleft((rate, seconds))
+        self.value = max(self._steady, self._with_bursts())
+
+    def _with_bursts(self) -> float:
+        """Return the average since the rate was last high for long; 0 if it never trickles."""
+        if not (level := min(rate for rate, _ in islice(self._looks, BURST + 1))):
+            return 0.0
+        nbytes = span = 0.0
+        for is_high, run in groupby(self._looks, lambda look: look[0] > BURST * level):
+            looks = list(run)
+            if is_high and len(looks) > BURST:
+                break
+            nbytes += sum(rate * seconds for rate, seconds in looks)
+            span += sum(seconds for _, seconds in looks)
+        return nbytes / span
 
 
 class StepLoad(NamedTuple):
@@ -69,6 +94,7 @@ class Measurements:
     pipeline: str
     rates: dict[Edge, Rate] = field(default_factory=dict)
     loads: dict[str, StepLoad] = field(default_factory=dict)
+    idle_looks: dict[str, int] = field(default_factory=dict)  # in a row, by step
     upkeep: dict[str, Rate] = field(default_factory=dict)  # of steps' checkpoints
     cores: dict[str, float] = field(default_factory=dict)  # by broker
     other_loads: dict[str, float] = field(default_factory=dict)  # of brokers, beside these steps
@@ -76,6 +102,9 @@ class Measurements:
     _asked_at: dict[str, float] = field(default_factory=dict)
     _stages: list[int] = field(default_factory=list)  # of the steps at brokers, at the last look
     _time: float = -math.inf
+    _newcomers: list[str] = field(
+        default_factory=list
+    )  # asked once, without a report yet
 
     def look(
         self, context: DirectoryContext, steps: Sequence[Derived], brokers: Collection[str]
@@ -115,6 +144,8 @@ class Measurements:
             return False
         weights = {e: 1.0 if e in hosts else len(programs) / heard for e in self._reports}
         self._take_loads(steps, weights, hosts)
+        for name, load in self.loads.items():
+            self.idle_looks[name] = 0 if load.events else self.idle_looks.get(name, 0) + 1
         self._take_rates(context, channels, weights, seconds)
         self._take_upkeep(steps, seconds)
         return True
@@ -132,7 +163,10 @@ class Measurements:
 
         due = [each for each in programs if is_due(each)]
         oldest = sorted(due, key=lambda name: self._asked_at.get(name, -math.inf))
-        return dict.fromkeys([*sorted(due, key=busy, reverse=True)[:SAMPLE], *oldest[:SAMPLE]])
+        again = [each for each in self._newcomers if each in due]
+        self._newcomers = [] if again else [e for e in oldest[:SAMPLE] if e not in self._asked_at]
+        busiest = sorted(due, key=busy, reverse=True)[:SAMPLE]
+        return dict.fromkeys([*busiest, *(again or oldest[:SAMPLE])])
 
     def _take_loads(
         self, steps: Sequence[Derived], weights: dict[str, float], hosts: list[str]

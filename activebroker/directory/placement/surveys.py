@@ -21,6 +21,7 @@ from derivation.split import MoveTo
 
 BROKER_LIMIT = 0.8  # of its cores
 DEVICE_LIMIT = 0.7  # the share of time for which steps may keep a supplier busy
+IDLE_LOOKS = 5  # without an event, after which a step is said to have no input
 SATURATED = 0.9  # the share of time from which a step needs a faster core, not more of them
 
 
@@ -70,6 +71,10 @@ class Surveyor:
             return not any(each.source for each in step.outlets.values())
         is_offered = step.placement.asked == SUPPLIER and has_small_devices(step.root)
         return (is_offered or is_at_suppliers(step)) and self.is_at_devices(step.parent)
+
+    def has_input(self, step: Derived) -> bool:
+        """Whether events have come to a step lately, as far as its suppliers were asked."""
+        return self._measured.idle_looks.get(step.name, 0) < IDLE_LOOKS
 
     def devices_of(self, step: Derived) -> Place:
         return self._devices(step.root.name, _zone_served(step))

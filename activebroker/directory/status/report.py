@@ -89,7 +89,11 @@ def channel_rows(
                 )
             if name in pipelines:
                 row = structs.replace(row, pipeline=pipelines[name], serial=serial.get(name, ""))
-            if isinstance(channel, Derived) and channel.placement.is_automatic:
+            if (
+                isinstance(channel, Derived)
+                and channel.placement.is_automatic
+                and not channel.closed
+            ):
                 own = places.get(name) or StepPlace(name, channel.at, UNMEASURED)
                 row = structs.replace(row, placed=own.why, saves=own.saves)
             if isinstance(channel, Derived) and channel.shard is not None:

@@ -218,6 +218,10 @@ class Operator(FIFOFilter[Any]):
         Raises NotData for an option that they lack."""
         return None
 
+    def __advancing__(self) -> Callable[[Batch], Mask] | None:
+        """Return a function that selects the events which advance the watermark; None if all do."""
+        return None
+
     def __max_jump_above__(self) -> Span | None:
         """Return the `max_jump` of the half at the suppliers, if this is the half that merges."""
         return None

@@ -97,17 +97,24 @@ class Aligner:
     # -- input -----------------------------------------------------------------------------------
 
     def add(
-        self, name: str, batch: Batch, times: Times, valid: Mask | None, wanted: Ints | None
+        self,
+        name: str,
+        batch: Batch,
+        times: Times,
+        valid: Mask | None,
+        wanted: Ints | None,
+        moves: Mask | None = None,
     ) -> Batch | None:
         """Buffer a supplier's events. Rows that are not `wanted` only advance the supplier's
-        watermark.
+        watermark. If `moves` is given, only those rows advance it.
 
         Return the rows that sort before events which `release_early` has already released, if any.
         """
         supplier = self._supplier(name)
         marks: Marks | None = None
         keys = times
-        advancing = self._advancing(name, times, valid, batch)
+        moves = valid if moves is None else moves if valid is None else moves & valid
+        advancing = self._advancing(name, times, moves, batch)
         self.fallen_back = None
         if advancing is None and self._jump is None and _rises(times, supplier.newest):
             self._advance(supplier, times[-1].item())

@@ -34,7 +34,7 @@ from activebroker.runners.aligned.aligner import Released
 from activebroker.runners.aligned.evaluator import Evaluator, inputs_of, operator_of
 from activebroker.runners.aligned.numeric_strings import NumericStrings
 from activebroker.runners.aligned.replays import Replays
-from activebroker.runners.aligned.runner import AlignedRunner, Consumer, Timing
+from activebroker.runners.aligned.runner import AlignedRunner, Consumer, Lane, Timing
 from activebroker.runners.aligned.unequal_keys import UnequalKeys
 from activebroker.runners.aligned.waiting import LATE, TIMELESS, WaitingRun
 from activebroker.runners.failures.late_events import Describe, LateEvents, why_late
@@ -69,6 +69,7 @@ class OperatorRunner(AlignedRunner):
             operator.lateness,
             operator.watermark,
             max_jump_above=operator.__max_jump_above__(),
+            advancing=operator.__advancing__(),
         )
         self._late = LateEvents(channel, envelope.name)
         self.is_open = operator.__is_open__(inputs)
@@ -114,6 +115,16 @@ class OperatorRunner(AlignedRunner):
                             super()._admit(batch, name, stream, result)
             except Exception as error:  # noqa: BLE001 - a device may send anything
                 lose_row(self, event, error, result)
+
+    def _finish(self, name: str, lane: Lane, result: RunResult) -> None:
+        """Tell the first half of a window where its supplier's watermark has stopped."""
+        evaluator = getattr(lane.consumer, "_evaluator", None)
+        if evaluator and (note := getattr(evaluator.evaluation, "pass_watermark", None)):
+            self._release(lane, False, result)
+            while not result.stopped and (lane.aligner.has_more(False) or lane.aligner.advances):
+                self._release(lane, False, result)
+            note()
+        super()._finish(name, lane, result)
 
     def _from_device(self, row: Event, name: str, kind: str, parts: list[Any]) -> Batch | None:
         """Take an item of `filters/source/panes.py`, or return the batch that it stands for."""

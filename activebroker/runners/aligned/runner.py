@@ -30,7 +30,7 @@ from activebroker.filters.event_time.alignment import Facts, Standing
 from activebroker.filters.event_time.output_watermark import Disorder, FieldWatermark, Watermarks
 from activebroker.filters.event_time.progress import is_progress, time_in
 from activebroker.filters.event_time.settings import Watermark
-from activebroker.filters.event_time.timescale import Time, Times, TimeScale
+from activebroker.filters.event_time.timescale import Mask, Time, Times, TimeScale
 from activebroker.filters.event_time.unit_check import UnitCheck
 from activebroker.runners.aligned.aligner import Released, Saved
 from activebroker.runners.aligned.clock_guard import DEFAULT_LEAD, Clock
@@ -66,6 +66,7 @@ class Timing:
     flushes: bool = False  # and the filter gets all events that wait
     has_timers: bool = False  # or a `ttl`; events that are released early overtake these
     max_jump_above: Any = None  # of the half at the suppliers, if this filter merges their parts
+    advancing: Callable[[Batch], Mask] | None = None  # see `Operator.__advancing__`
 
     @property
     def max_lead(self) -> Any:
@@ -249,7 +250,8 @@ class AlignedRunner(FilterRunner):
                         wrong = SupplierClock(batch.supplier, lead, "set_aside")
                         self._blame(result, wrong, int(batch.seqs[row]), sketch_of(batch, row))
                     wanted = np.setdiff1d(wanted, refused)
-                if (overtaken := aligner.add(name, batch, times, valid, wanted)) is not None:
+                moves = self.timing.advancing and self.timing.advancing(batch)
+                if (overtaken := aligner.add(name, batch, times, valid, wanted, moves)) is not None:
                     result.note_gap(Cause.SWITCHED, batch.supplier, overtaken.seqs.tolist())
 
     def _times_of(self, batch: Batch) -> Times:

@@ -82,9 +82,11 @@ def trees(draw):
     for name in "abcd"[: draw(st.integers(1, 4))]:
         parent = draw(st.sampled_from([None, *(each.channel for each in steps)]))
         steps.append(Step(name, "hub", 0.0, parent, draw(st.sampled_from([ALL, ALL[1:]]))))
-        streams.append(Stream(parent or DEVICES, name, draw(st.sampled_from([1, 10, 100, 1000]))))
+        streams.append(Stream(parent or DEVICES, name, draw(st.sampled_from([1e2, 1e3, 1e4, 1e5]))))
     leaves = {each.channel for each in steps} - {each.parent for each in steps}
-    streams += [Stream(e, DESK, draw(st.sampled_from([1, 10, 100, 1000]))) for e in sorted(leaves)]
+    streams += [
+        Stream(e, DESK, draw(st.sampled_from([1e2, 1e3, 1e4, 1e5]))) for e in sorted(leaves)
+    ]
     return Survey((DEVICES, GATEWAY, HUB), tuple(steps), tuple(streams))
 
 
