@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from activebroker.core.errors import InvalidOption
 from activebroker.fabric.actor_place import ActorPlace
 
 AutoMode = Literal["", "all", "among"]
@@ -22,3 +23,12 @@ class Auto:
     """
 
     among: str | Sequence[str] | ActorPlace | None = None
+
+
+def refuse_auto(place: object) -> None:
+    """Raise InvalidOption if `Auto` is given where a single step's place is expected."""
+    if place is Auto or isinstance(place, Auto):
+        raise InvalidOption(
+            "Auto places a whole pipeline: write fabric.apply(pipeline, at=Auto()), and give its "
+            "steps no at=."
+        )

@@ -12,6 +12,7 @@ from activebroker.core import deprecated
 from activebroker.core.combinations import Feature, refusal
 from activebroker.events import EventType
 from activebroker.fabric.actor_place import ActorPlace, pool_for, rolled_back
+from activebroker.fabric.auto import refuse_auto
 from activebroker.fabric.each_zone import EachZone
 from activebroker.fabric.requests import parameters, states
 from activebroker.fabric.requests.derivation import Packed, halves_of
@@ -263,6 +264,7 @@ def move_filter(
     to: str | SparkPlace | ActorPlace | EachZone | Sequence[str],
     timeout: float,
 ) -> None:
+    refuse_auto(to)
     if isinstance(to, EachZone):
         move_to_zones(membership, name, timeout)
     elif isinstance(to, ActorPlace):

@@ -54,7 +54,7 @@ def tables(report: Report) -> RenderableType:
         parts += _pools(report.pools)
     if differing := [(c.name, *e) for c in report.channels for e in c.other_versions.items()]:
         parts.append(table("Other versions of packages", ("channel", "node", "has"), differing))
-    if instead := [channel for channel in report.channels if channel.instead]:
+    if instead := [e for e in report.channels if e.instead and e.asked != e.at]:
         parts.append(_instead(instead))
     if placed := [(e.name, e.at, e.placed) for e in automatic_steps(report.channels)]:
         parts.append(table(automatic_title(report.channels), ("channel", "place", "why"), placed))

@@ -224,3 +224,48 @@ def test_a_pipeline_that_was_placed_by_hand_gets_advice():
             camera.size = 4000
             assert not fabric.apply(resizing, dry_run=True).placement.advice
         assert row(fabric, "resized")["at"] == "hub"
+
+
+@pytest.mark.parametrize("partial", [False, True])
+def test_a_step_is_inserted_and_removed_above_a_window_in_two_halves(partial):
+    def revision(inserts):
+        def summing(fabric):
+            frames = fabric.channel("frames", Frame).map(resize, name="resized", stateless=True)
+            frames = frames.filter(lambda e: e.n >= 0, name="new") if inserts else frames
+            sums = Aggregate(Tumbling(1000), time="n", partial=partial, total=Sum("n"))
+            frames.derive(sums, name="sums")
+
+        return summing
+
+    with ab.Fabric(["hub"]) as fabric:
+        fabric.apply(revision(False), at=ab.Auto())
+        got = collect(fabric, "sums")
+        with Camera(fabric) as camera:
+            for inserts in True, False:
+                arrives(fabric, "resized", "supplier")
+                assert not any(each.drops for each in fabric.apply(revision(inserts)))
+            time.sleep(0.3)
+        fabric.channel("frames").close()
+        numbers = range(camera.count)
+        wanted = [sum(numbers[start : start + 1000]) for start in numbers[::1000]]
+        until(lambda: len(got) >= len(wanted), "all results have come")
+    assert [each.total for each in got] == wanted
+
+
+def test_auto_is_refused_as_the_place_of_one_step():
+    with ab.Fabric(["hub"]) as fabric:
+        frames = fabric.channel("frames", Frame)
+        for mistake in (
+            lambda: frames.map(resize, at=ab.Auto()),
+            lambda: frames.derive(Every20th, at=ab.Auto),
+            lambda: frames.derive(Every20th).move(ab.Auto()),
+            lambda: fabric.apply(resizing, at=ab.Auto),
+            lambda: fabric.apply(lambda f: f.channel("frames").map(resize, at=ab.Auto())),
+        ):
+            with pytest.raises(ab.errors.InvalidOption, match=r"apply\(pipeline, at=Auto\(\)\)"):
+                mistake()
+
+
+def test_an_unknown_central_broker_is_refused():
+    with ab.Fabric(["hub"]) as fabric, pytest.raises(ab.errors.ApplyFailed, match="'hbu'"):
+        fabric.apply(resizing, at=ab.Auto(among=["hub", "hbu"]))

@@ -31,7 +31,7 @@ from activebroker.directory.topology.channels import (
     inputs_of,
 )
 from activebroker.directory.topology.parts import SUPPLIER
-from activebroker.directory.topology.roles import Log, Partitioner, Sink
+from activebroker.directory.topology.roles import Log, PartialAggregator, Partitioner, Sink
 from activebroker.directory.wiring.wiring import Wiring
 from activebroker.matching import EVERYTHING
 from activebroker.protocol.specs import NOWHERE, UNPLACED, Checkpoint, Offsets, later
@@ -211,7 +211,7 @@ def _obstacle(splice: Splice) -> str:
     step, top = splice.step, splice.old_top
     if top.parent is not splice.anchor or isinstance(splice.anchor, Junction):
         return "the steps above it are in another order"
-    if type(step) not in (Derived, Sink, Partitioner) or any(
+    if type(step) not in (Derived, Sink, Partitioner, PartialAggregator) or any(
         type(each) is not Derived or each.envelope.alignment for each in splice.old
     ):
         return "only a plain filter can be inserted or removed, above a filter or a sink"

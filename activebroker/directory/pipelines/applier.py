@@ -380,6 +380,10 @@ class Applier:
         members, names = self.context.members, [step.name for step in new.steps]
         running = revisions.running(self.context, self.sources, new.pipeline, names)
         used = used_brokers(history, running.values())
+        earlier = {name for each in history if each.place for name in each.place.brokers}
+        among = new.place.brokers if new.auto == "among" and new.place else ()
+        for name in (each for each in among if each not in earlier):
+            broker_named(members, name)
         for step in steps:
             for at in brokers_of(step):
                 if at in members:

@@ -244,7 +244,7 @@ class AutomaticPlacement:
             is_near = move.to in layout.places and layout.places[move.to].is_device
             to = SUPPLIER if is_near else move.to
             body = Move(step.name, to, context.me, CHANGE_TIMEOUT)
-            change = self._move_if_due(watch, surveyor, step, body)
+            change = self._move_if_due(watch, surveyor, step, body, decision.reason)
             try:
                 yield Until(lambda done: self._submit(body, done, "", change))  # noqa: B023
             except ActiveBrokerError as error:
@@ -254,7 +254,6 @@ class AutomaticPlacement:
                     watch.expiry[move] = context.now + REST
                 return
             watch.explained.pop(step.name, None)
-            log.info("%r has moved to %r: %s", step.name, to, decision.reason)
             events = watch.measured.loads.get(step.name, StepLoad()).events
             if layout.room(at) < 0 and events:  # it returns when it has fewer events
                 watch.costs[back := MoveTo(step.name, at)] = layout.steps[step.name].load / events
@@ -262,7 +261,7 @@ class AutomaticPlacement:
                 watch.expiry[back] = context.now + LONGEST_HOLD
 
     def _move_if_due(
-        self, watch: Watch, surveyor: Surveyor, step: Derived, body: Move
+        self, watch: Watch, surveyor: Surveyor, step: Derived, body: Move, why: str
     ) -> Change[object]:
         """While the move has waited for its turn, a user, a revision or a supplier may have
         come."""
@@ -271,6 +270,7 @@ class AutomaticPlacement:
         if watch in self._watches.values() and _is_mobile(step) and is_safe and is_near:
             was_near = is_at_suppliers(step)
             yield from self._move(step, body)
+            log.info("%r has moved to %r, by a plan: %s", step.name, body.to, why)
             coverage.hit(NEARER if body.to == SUPPLIER else AWAY if was_near else ACROSS)
             coverage.hit(STATE_NEARER, is_at_suppliers(step) and step.envelope.stateful)
         return None

@@ -25,12 +25,14 @@ def explain(surveyor: Surveyor, failures: Mapping[MoveTo, str]) -> dict[str, Ste
         if not step.placement.is_automatic:
             continue
         place, saves = layout.places[layout.at[name]], _saving(surveyor, layout, name)
-        if place.is_device and has_small_devices(step.root) and not holders(step):
-            why, saves = "It is offered to the small devices, and none of them runs it now.", 0.0
+        if place.is_device and has_small_devices(step.root):
+            # Their input never reaches the fabric, so the saving is not known.
+            count = len(holders(step))
+            why, saves = f"It is offered to the small devices, and runs at {count or 'none'}.", 0.0
         elif place.is_device or place.zone != surveyor.home:
             near = "at its suppliers" if place.is_device else f"in zone {place.zone!r}"
             gain = f"saves {rate_text(saves)}"
-            if not (holders(step) or surveyor.has_input(step)):
+            if not surveyor.has_input(step):
                 gain, saves = "saves nothing while no events come", 0.0
             elif saves <= 0:
                 is_above = len(layout.branch(name)) > 1
@@ -91,6 +93,8 @@ def advise(surveyor: Surveyor, splittable: Collection[str]) -> str:
                 for e in streams
             ]
         elif surveyor.obstacle(step) == NO_SPOOL and devices.zone != surveyor.home:
+            if step.shard is not None:
+                continue
             changes[name] = "at=EachZone()"
         else:
             continue

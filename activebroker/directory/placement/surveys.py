@@ -146,15 +146,20 @@ class Surveyor:
         for place in options:
             usual = own.cpu if at.is_device else own.busy
             usual = 0.0 if place.is_device and is_lent else usual / count**place.is_device
-            loads[place.name] = max(
-                usual, self._costs.get(MoveTo(name, place.name), 0) * own.events
-            )
-        load = 0.0 if at.is_device and is_lent else own.busy
-        if at.zone != self.home and not at.is_device and load >= SATURATED:
-            load *= self._measured.cores.get(at.name, 1.0)
+            known = self._costs.get(MoveTo(name, place.name), 0) * own.events
+            loads[place.name] = max(self._load_at(place, usual), known)
+        load = 0.0 if at.is_device and is_lent else self._load_at(at, own.busy)
         upkeep = rate.value if (rate := self._measured.upkeep.get(name)) else 0.0
         parent = step.parent.name if step.parent.name in self.steps else None
         return Step(name, at.name, load, parent, tuple(loads), loads, upkeep)
+
+    def _load_at(self, place: Place, busy: float) -> float:
+        """A step uses one core of a broker, however far it is behind. If that is too little, it
+        fills a gateway, since a central core is taken to be faster."""
+        if place.is_device or busy < SATURATED:
+            return busy
+        cores = self._measured.cores.get(place.name, 1.0)
+        return min(busy, 1.0) if place.zone == self.home else cores
 
     def _options(self, step: Derived) -> list[Place]:
         """The central places, the brokers near a step's suppliers and its consumers, and the

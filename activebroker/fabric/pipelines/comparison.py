@@ -436,10 +436,9 @@ class Comparison:
 
     def _reparented(self, step: Step, old: Step) -> Step:
         """Plan the insertions and removals above a step. Raises _Unfit."""
-        if step.kind not in ("filter", "sink") or step.since or step.partial:
-            raise _Unfit(
-                f"it has another parent, which {_NOUNS.get(step.kind, 'this filter')} cannot"
-            )
+        if step.kind not in ("filter", "sink") or step.since:
+            noun = _NOUNS.get(step.kind, "a filter that replays a log")
+            raise _Unfit(f"{noun} cannot get another parent")
         inserted, removed = list(self._new_above(step)), list(self._old_above(old))
         if any(each.branches for each in (*removed, *(each.step for each in inserted))):
             raise _Unfit("a union or a join above it is added or removed, or has other parents")
@@ -600,7 +599,7 @@ def _places(step: Step) -> str:
 def _shards(step: Step) -> str:
     assert step.shard is not None
     if zones := step.shard.zones:
-        return f"the zones {', '.join(map(repr, zones))}"
+        return f"the zones {', '.join(repr(each) if each else 'without a name' for each in zones)}"
     keys = (", ".join(each.key) or "supplier" for each in step.shard.exchanges)
     return f"{step.shard.count} shards " + next((f"by {e}" for e in keys), "like its parent")
 

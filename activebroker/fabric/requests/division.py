@@ -11,6 +11,7 @@ from activebroker.core.errors import ActiveBrokerError, InvalidOption, UnknownFi
 from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.events import EventType
 from activebroker.fabric.actor_place import ActorPlace, pool_for
+from activebroker.fabric.auto import refuse_auto
 from activebroker.fabric.requests.partitioning import brokers_in
 from activebroker.io import Connector
 from activebroker.io.sink import DivisibleSink
@@ -31,6 +32,7 @@ def is_several(at: object) -> bool:
 
 def places_of(at: object, subject: str) -> Readers:
     """A list of brokers, or a new pool for `subject`. Raises InvalidOption."""
+    refuse_auto(at)
     if not is_several(at):
         raise InvalidOption(f"at is a list of brokers or a RayPlace; got {at!r}.")
     if (pool := pool_for(at, subject)) is not None:

@@ -8,6 +8,7 @@ from activebroker.core.errors import InvalidOption, check_text
 from activebroker.core.limits import MAX_KEY_GROUPS
 from activebroker.directory.topology.parts import FIXED_PLACES
 from activebroker.fabric.actor_place import ActorPlace, pool_for
+from activebroker.fabric.auto import refuse_auto
 from activebroker.fabric.each_zone import EachZone
 from activebroker.protocol.specs import Partitioning
 from activebroker.spark_engine.jobs.place import SparkPlace
@@ -20,6 +21,7 @@ def partitioning_of(
 ) -> tuple[str | SparkPlace | ActorPlace | EachZone, Partitioning | None]:
     """The first place, and the partitioning if `at` is a list or has several actors.
     Raises InvalidOption."""
+    refuse_auto(at)
     pool = pool_for(at, "")
     if isinstance(at, ActorPlace) and pool is not None and (pool.most > 1 or groups is not None):
         spread = _partitioning((), pool.most, groups, ordered)
