@@ -28,6 +28,49 @@ class RayPlace(ActorPlace):
     Each actor reserves `cpus`, `gpus`, `memory` in bytes, and custom `resources`, on a node that
     the label selectors in `labels` allow. `runtime_env` is Ray's, as in `{"pip": ["torch"]}`.
 
+    `at=`, `move(to=)` and `offload(to=)` take a place. By default the actors have the brokers'
+    `runtime_env`. `gpus` is a share of one GPU or a whole number. In a virtual environment, Ray
+    copies that whole environment for each `pip` list and node. Local paths are paths on the nodes,
+    as in `{"pip": ["--no-index", "--find-links=/wheels", "scorer==1.0"]}`.
+
+    A call with a place returns when the least number of actors has started, and logs every 10 s
+    what they wait for. After 10 minutes it fails. It fails at once if the cluster has no autoscaler
+    and its nodes are too small for that many actors, or if an installation fails; the error then
+    has pip's message. `derive` raises `UnknownPlace`, and `move` raises `MoveRolledBack`; their
+    cause is `no_actor`. The first actors load a model with their first events. A new actor loads
+    the model while the other actors continue, and only then gets events. Only the calls of an async
+    filter overlap in an actor.
+
+    A filter runs in the actor's own process, so it can call `ray.get`, remote functions and other
+    actors. In a process without a connection to Ray, such a call fails and starts no cluster. An
+    `ObjectRef` lives only as long as the process that has made it, so let a kept filter load its
+    model from a file.
+
+    Actors are no brokers. They have no copy of the directory, and neither recovery nor balancing
+    gives them other filters. Only a filter that is derived at `"supplier"` from a pool's channel
+    runs in the pool, beside its merger.
+
+    Failures and planned stops:
+    - An actor or its node dies: its key groups resume from their checkpoints at the pool's other
+      actors, or wait for its replacement. They never go to a broker.
+    - An actor hangs, or a native call holds the GIL, as when a model loads: the actor is declared
+      dead and replaced after 70 s of silence. If the filter's `Needs(event_seconds=)` is above 60,
+      the bound is that plus 10 s.
+    - A request needs such a silent actor, as `subscribe` does: the request waits. After 30 s the
+      actor is declared dead, also before its bound. Further changes of related channels wait too,
+      and may fail with `held_up`.
+    - An event kills its actor, as by a crash in native code: after three deaths the filter is in
+      quarantine, and its consumers get an error that names the event.
+    - A node is drained: its actors and brokers hand their filters over, so no side effect repeats.
+      The last actor of a pool waits for its replacement, until the drain's deadline.
+    - `fabric.stop_broker(actor)`: the same, for up to 20 s.
+    - A replacement does not start: the start is repeated with pauses. The filter waits, and
+      `status` shows why. Its suppliers retain their events, and then block.
+    - The broker that starts actors dies: another broker takes over.
+    - The fabric restarts from its data directories: kept filters get new actors. Only a `RayFabric`
+      can start them.
+    - The driver dies: the actors end about 10 s after its brokers, unless the fabric is detached.
+
     Raises InvalidOption.
     """
 

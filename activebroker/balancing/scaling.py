@@ -3,6 +3,23 @@
 An actor runs one piece of work at a time, so its load is the share of time in which it works. The
 pool grows when events wait and an actor is saturated, and shrinks when fewer actors would have
 been far from saturated for a while. No steady load meets both conditions.
+
+The decisions, each with its cause:
+- For 2 s, events wait at least 1 s, an actor works over 85 % of the time, and the backlog would not
+  be gone in 15 s: add actors, for the estimated demand and the backlog. The cause is `lag`.
+- For `idle` seconds, fewer actors would have worked at most 65 % of the time: give actors back. The
+  cause is `idle`.
+
+No actor is added if events wait for another reason; docs/guide/ray.md lists those causes.
+`fabric.status()["pools"]` has the last 20 decisions, and the metrics count them.
+
+The *lag* is the time since the oldest unfinished event was published, plus the work that waits
+ahead of it if it has not reached its actor. A supplier's wrong clock distorts the figure, but adds
+no actor that is not needed. If the load returns within four times `idle` after actors were given
+back, the pool keeps them four times as long, up to 10 minutes.
+
+If the cluster has room for only some of the wanted actors, the filter uses those. The others wait
+for the autoscaler, until events have not waited for `idle` seconds.
 """
 
 from __future__ import annotations

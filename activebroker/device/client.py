@@ -81,6 +81,35 @@ class Device:
     Any thread, and a signal's handler, may call the device and its suppliers. A `publish` that
     Ctrl-C interrupts publishes all of its events or none.
 
+    An event has up to 1 MiB of JSON, with up to 100 levels. A device also sends the backlogs of
+    suppliers that it does not open. Besides wanted events, it sends the few events that advance a
+    watermark, and those that it cannot judge: events for a regular expression, and values that a
+    typed channel has to convert, such as timestamps.
+
+    What a failure costs:
+    - The token is revoked, or expires: `flush(acknowledged=True)` raises `AccessDenied`. The events
+      wait for a run with another token of that member.
+    - A record does not fit the channel's type, is too large for the port or a proxy, or was damaged
+      on disk: the other records arrive. Consumers get a gap `event_refused`,
+      `flush(acknowledged=True)` raises `EventRefused` once, and `supplier.refused` has the record.
+    - A result of a filter at the device is too large for the port or a proxy: consumers get a gap
+      `state_lost` for that event. The filter keeps its state, and its other results arrive.
+    - A page of the spool's file is damaged: the device rebuilds the file, and the events on that
+      page count as refused. A filter whose state was there has a gap `state_lost`. If the first
+      pages, which list the suppliers, are damaged, the device raises `LogDamaged`.
+    - The spool or its disk is full: `publish` waits. With `when_full="drop_oldest"`, consumers get
+      a gap `spool_full` instead. Filters go back to the broker.
+    - A disk image is restored: new events begin a new stream. The image's backlog may arrive twice,
+      with a gap `spool_replaced`. A filter that the image holds continues from its state there,
+      with a gap `state_lost` if the broker has had later results. A filter that only the later disk
+      held begins anew, with the same gap.
+    - Two devices run with copies of one spool: the one that starts later takes the name, as a
+      restored image does. The other has `NameTaken` as its `error`, and its events wait until the
+      name's holder is absent. Events that both may have sent have a gap `spool_replaced`.
+    - The device returns to a hub with `--data` from another one: consumers get a gap `other_fabric`
+      for the events that were acknowledged there, and `state_lost` for filters with state that the
+      device held.
+
     Raises InvalidOption, InvalidName, LogInUse, LogDamaged and LogUnavailable. It needs no broker.
     """
 

@@ -74,6 +74,20 @@ class DeviceSubscription:
     DeadlineExceeded after `timeout`, the errors of `Device.subscribe` if a broker refuses it later,
     and LogUnavailable if the spool cannot be written. You may iterate again after any of these.
     Iterate in one thread at a time.
+
+    Each subscription keeps a connection open, which carries a few bytes every 10 s. After a
+    failure:
+    - A link, a gateway or a broker ends the stream: the device continues at any broker of its list,
+      and gets each event once.
+    - The same, or a restart, on a channel without a log: a gap `consumer_away`.
+    - The stored position is damaged: the same gap, and then new events.
+    - A proxy buffers the stream: after two timeouts the device polls the log every 5 s, and tries a
+      stream again every ten minutes. Without a log nothing arrives, and the subscription's `error`
+      names the proxy's buffering.
+    - Retention deletes events that the device has not checked: a gap `retention`, and then the
+      oldest events. A connected device checks at least once an hour.
+    - The log is replaced, or restored from a backup: a gap `log_closed` or `restored`, and then all
+      events that are new to the device.
     """
 
     def __init__(

@@ -2,6 +2,26 @@
 
 A backfill is a replay between two third-party derivations. So its output is that of any replay, its
 state goes from broker to broker, and a lost executor is a lost broker.
+
+The filter reads up to where the log ended when the replay began. The move takes its partial matches
+and watermarks too, and `on_end` does not run.
+
+- `"spark"` takes all slots that the executors have at the start, except those that other jobs still
+  hold after 60 s; `SparkPlace(session, tasks=4)` takes four. They share the work of a stateless or
+  keyed filter. A window or a pattern is divided only if `at` is a list of brokers, among at most
+  `groups` tasks.
+- `fabric.apply(shop, backfill="spark")`, or `activebroker apply --backfill spark`, backfills the
+  steps with `since=` and the filters downstream of them. A filter that is derived from a backfilled
+  channel joins it with `backfill="spark"` and no `since`.
+- An upgrade or `apply` does not read the past again. For that, give the step with `since=` and
+  those below it new names.
+- The log's retention deletes nothing until the filter has read up to the cut, so leave room on its
+  disk.
+- If Spark cannot start or load the filter, `derive` raises and leaves no channel. After a lost
+  executor, the filter recovers and returns to Spark. If the session or your program ends, the
+  replay continues at a broker; repeat the call to take it to Spark again.
+- An embedded fabric has no address for Spark's tasks, so it uses a job for each micro-batch, and
+  runs windows itself.
 """
 
 from __future__ import annotations

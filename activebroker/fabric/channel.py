@@ -184,13 +184,14 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         begins when the new channel, or one derived from it, gets its first subscription, log, sink
         or table, which so has all of the output. Without a consumer, call `start_replay`. Without a
         log, a datetime feeds it from the spools of the channel's suppliers: see
-        docs/guide/devices.md.
+        docs/guide/spools.md.
         With `until`, a position or a past datetime, the filter gets the log only up to there. The
         channel then closes, so `on_end` runs, open windows have their results, and consumers end.
 
         With `backfill`, the filter reads the log in Spark's tasks, and then moves to `at` with its
         state. The output is the same, and the log's retention waits. Without `since`, the filter
-        joins the backfill of this channel. See `Fabric.await_backfills` and docs/guide/spark.md.
+        joins the backfill of this channel. See `Fabric.await_backfills` and
+        docs/guide/spark-pipelines.md.
 
         `fields` are those that the filter is sent, as in `["id", "user.name"]`, and that its dead
         letters keep. Events that it forwards unchanged still have all that their consumers need.

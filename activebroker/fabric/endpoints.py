@@ -129,6 +129,22 @@ class Endpoints(Generic[T]):
 
         Watermarks advance without it. If it returns, its events are delivered, and may be late.
 
+        The fabric remembers each spooled supplier until its stream ends, with `--data` also across
+        restarts and in backups. A member sees and forgets its own devices; an admin of the channel,
+        all of them. Until it is forgotten, the result of opening an absent device's name depends on
+        who opens it:
+        - The same spool: it continues where it was.
+        - Another spool: a new stream begins. If the old spool returns later, its unacknowledged
+          events may arrive twice, with a gap `spool_replaced`.
+        - A supplier without a spool, or another member: NameTaken.
+
+        If a filter on several brokers and a device are lost together, consumers may have results of
+        events that only the spool still has. The recovered filter then waits for that device
+        despite its `idle_timeout`, so as to make the same results again. So does a shared filter on
+        several brokers that has no event time. Meanwhile the events of new suppliers wait in
+        memory, and an upgrade of the filter may be refused. If you forget the device instead, a
+        filter on several brokers may lack some of its events, and reports a gap `input_lost`.
+
         Raises InvalidOption unless the device is absent, or is a small one that has missed a
         heartbeat or has been silent for 20 s.
         """
@@ -188,6 +204,15 @@ class Endpoints(Generic[T]):
           first new filter.
         - `balance` and `split` never move a connector, and some connectors cannot move at all; see
           docs/reference/combinations.md.
+
+        In a divided source, Kafka's partitions are divided anew for any number of readers, and a
+        new partition is found while the source runs. Producers then send some keys to other
+        partitions, and only a step in time order restores such a key's order.
+
+        A connector that cannot be divided raises `InvalidOption`; a sink whose table needs one
+        writer runs at one place, with a warning. A stateless filter that is derived at `"supplier"`
+        runs at the readers. The status of a connector has its `places`, and the sum of their
+        counters. Inside a pipeline, a source, a sink or a filter can name such places of its own.
 
         Raises InvalidOption, UnknownPlace, NameTaken, Closed, and ConnectorFailed if it cannot
         begin. A server that is away is retried, and shown in its `status`.

@@ -365,7 +365,9 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         From then on its events of routed channels leave and come by that broker. None is lost,
         repeated or out of order. Without `router` it is the broker of this process's zone whose
         other clients have the fewest suppliers and subscriptions. The process keeps its router
-        while that lives. See docs/guide/placement.md.
+        while that lives. See docs/guide/routing.md.
+
+        The change briefly pauses other consumers of the same suppliers.
 
         Raises UnknownPlace, InvalidName, InvalidOption in a broker's own process, and Closed.
         After MoveFailed, and DeadlineExceeded after `timeout` seconds, the process has the new
@@ -641,7 +643,7 @@ def connect(
     the brokers have data directories. Without `reconnect` they raise Unreachable.
 
     With a `spool`, a folder or a `Spool`, suppliers write to disk and send from there, and this
-    call returns after 2 seconds if no broker answers. See docs/guide/devices.md.
+    call returns after 2 seconds if no broker answers. See docs/guide/spools.md.
 
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption; ProtocolError if the fabric runs a
     release with another protocol.

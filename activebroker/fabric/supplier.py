@@ -141,6 +141,11 @@ class Supplier(Publisher, Bound, Generic[T_contra]):
         With `by="equal"` there is one level: once more than `fan_out` processes subscribe, the
         supplier and all those brokers serve equal shares of them.
 
+        During a burst of subscriptions, a relay may get all events. A relay ends after 30 s without
+        a consumer, unless it is that of an offload for all consumers. Trees spread subscriptions,
+        not filters. For many consumers of a derived channel, give its root a routing policy.
+        `distribute` overrides a policy for this supplier's own subscriptions.
+
         Raises InvalidOption, UnknownPlace, and MoveFailed if a broker could not take its part
         within `timeout` seconds: then the tree grows later.
         """

@@ -1,4 +1,30 @@
-"""The small devices of a session. Each has a `Receiver`, which runs in the port's event loop."""
+"""The small devices of a session. Each has a `Receiver`, which runs in the port's event loop.
+
+A port serves 10,000 devices for each token, and 100 tokens at a time, so let the devices of a fleet
+share a few tokens. With more tokens, devices take turns: the port closes the token that has been
+idle longest, whose devices are then absent, and answers 429 while all 100 have a request under way.
+
+How the client in `activebroker/device/` copes with links, proxies and load balancers:
+- No broker answers, the channel does not exist, or it has no subscriber: the events stay in the
+  spool. The device logs the cause, and tries again.
+- A broker or a link fails: the device continues at the next broker of its list, and subscribers
+  drop what they have had. When all have failed, it pauses for up to a tenth of the outage: 2 to
+  30 s.
+- The link is slow: an upload continues as long as its bytes move. After a timeout the next upload
+  is a quarter of the size, and uploads grow again while they take less than 10 s.
+- A gateway limits a request's time: the port answers within 13 s. After a timeout, the device asks
+  it to wait only 2 s for the next two minutes.
+- A proxy answers with `Retry-After`: the device leaves that URL alone for so long, up to ten
+  minutes, and tries the others. It follows no redirect.
+- A load balancer changes the port: the device continues there. Each change opens the supplier
+  again, so a fixed port is faster.
+- A port hangs behind a load balancer: the device repeats its request after 20 s, and later ones
+  after 8 s. It leaves the first request open, so that the balancer's own timeout marks the port as
+  failed. nginx tries that port again after each `fail_timeout`, so raise that from its 10 s.
+- The device misses two heartbeats, of 120 s by default: it is absent until its next request.
+- Another spool uses the name of a connected device: it gets `NameTaken`, and its events wait until
+  the first device is absent.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,23 @@
 
 To the hub, the site is a small device. A commit puts its events and its mark into the device's
 spool in one transaction, so an absent hub holds nothing up at the site until that spool is full.
+
+Events keep their time of publication. The sink's status shows why events wait, such as `NameTaken`
+at one of two copies of a site. Closing the sink waits for the hub, unless you pass `discard=True`;
+its spool stays in either case. A site without a data directory closes its sinks when it closes, and
+raises `DeadlineExceeded` if the hub stays away for a minute. As in any JSON, NaN becomes null.
+
+Two sinks to one channel need different `supplier` names. The spool is on the sink's machine, so the
+sink does not move. A sink of the same name and URL continues the spool. Without a data directory,
+the spool is in `~/.local/state/activebroker/spools`, or below `XDG_STATE_HOME`. A replacement
+without the old spool keeps its events until the old site is absent or forgotten. A backup does not
+include spools. A sink whose spool is missing or beyond repair continues with a new one, and
+`sink.gaps()` has a gap `spool_lost`.
+
+`add_sink` raises if the hub refuses the token at once. A token that is wrong later, or in a
+broker's configuration, holds nothing up: the events wait in the spool, and `activebroker status`
+reports `hub_token_refused`. Several brokers of the hub have commas between them, as in
+`a.example:7480,b.example:7480`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Routing policies: which broker passes which events to which; see docs/guide/placement.md."""
+"""Routing policies: which broker passes which events to which; see docs/guide/routing.md."""
 
 from typing import TYPE_CHECKING
 

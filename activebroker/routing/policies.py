@@ -1,4 +1,25 @@
-"""The routing policies by name, and the one that `auto` takes."""
+"""The routing policies by name, and the one that `auto` takes.
+
+`auto` chooses when the channel is created, by the first case that fits. The bounds are rules of
+thumb, and ignore event rates. The fabric has:
+- Brokers in several zones: `zones`.
+- Fewer than 8 brokers: `direct`.
+- No subscriptions yet: `rendezvous`.
+- At most 24 consuming processes on most channels: `direct`.
+- 8 or more channels with over 24 consuming processes each: `rendezvous`.
+- Fewer such channels, mostly with predicates: `hierarchical`.
+- Anything else: `ring_tree`.
+
+Derived channels and the input of filters take the paths of their root's policy within each zone.
+When a router dies, a supplier retains its events until the relay resumes. `publish` blocks when the
+supplier's buffer is full.
+
+With S suppliers, C subscriptions and B brokers:
+- `direct` has S * C flows and no relays. A supplier is connected to each consumer.
+- `rendezvous/shared` has S + C flows and no relays. A supplier is connected to one broker.
+- The others have up to S * (C + B) flows and S * B relays. A supplier is connected to its router,
+  and to the consumers that it has served itself.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +84,7 @@ def router_of(policy: str) -> str:
 
 
 def choose(zones: Sequence[str], audiences: Iterable[Audience] = ()) -> tuple[str, str]:
-    """The policy for a new channel, and why; see docs/guide/placement.md. `zones` has the zone of
+    """The policy for a new channel, and why; see docs/guide/routing.md. `zones` has the zone of
     each broker. The channel is taken to be like those that have subscriptions: `audiences`.
 
     >>> choose(["east", "east", "west"])

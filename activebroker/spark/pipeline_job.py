@@ -75,6 +75,12 @@ class Frames(_Lazy):
     `content`, and the `count` of rows that each stands for. It runs the steps again. `written` has
     the number of rows in each sink and log, after `sinks=True`. `serial` names the steps, sources
     and sinks that run in one task, each with the reason.
+
+    The driver logs the first failed row of each channel. A row that does not fit an input's type is
+    counted under that input's name, and is dropped only where a step reads the bad field. A row
+    that a channel's table refuses, such as one without a key, counts under the table's name in
+    `frames.lost`. A source's bad records are counted once for each action, and each has a row in
+    `errors`.
     """
 
     errors: Mapping[str, DataFrame]
@@ -117,7 +123,40 @@ def run(
     groups of a step, by default 32; it cannot change once the query has a checkpoint.
 
     A row on which a step fails is dropped, as a dead letter is: see `Frames`, and
-    docs/guide/spark.md.
+    docs/guide/spark-pipelines.md.
+
+    An input has a column for each field. For `Json`, it has one string column `value` with JSON
+    objects, as from `spark.read.text`; or any columns, of which each row has all keys, with None
+    for a null.
+
+    A result has the fields as columns: a dict is a map, and a JSON value a variant, to be cast as
+    in `eur::long`. A channel of `Json` has the string column `value`. A table of a channel has all
+    that channel's rows. `event.seq` only rises, and `event.time` has no meaning. In a stream,
+    `order_by` is a column of integers or timestamps.
+
+    Given the same `sort_by_time`, `run` and `apply` have the same results. The exception is a
+    shared keyed filter without a `Watermark` in a streaming query, which waits for all suppliers
+    only in `run`. To find late rows, to count `event.seq`, or to sort by anything but one column of
+    integers or timestamps, Spark reads a batch once more, as for `orderBy`.
+
+    In unions and joins, each supplier keeps its order; the order between parents is defined only
+    for a step with a `time`. In a query, time waits for every parent, so a parent without rows
+    holds back a join, and a window below a union. A query's checkpoint identifies its inputs by the
+    alphabetical order of their names, so keep that order if you rename one. A restart may reorder
+    the parents of a union. Reordering those of a join, or of another step with state, is refused.
+
+    Spark Connect and hosted platforms have these limits:
+    - Without accumulators, `Frames.lost` misses a failure that does not recur. Rows that a sink
+      refuses are counted as it writes. A row that a joined table of a channel refuses fails the
+      job.
+    - Spark Connect plans each action anew: if fields differ only in case, DataFrames need
+      `spark.sql.caseSensitive`.
+    - Spark Connect hides its plans: interval joins, and exact steps that may fail, run in Python.
+      Python also writes all Parquet.
+    - Caches are refused, as on Databricks' serverless compute: the steps upstream of a table run
+      twice. Each sink reads a PostgreSQL or NATS source again, with a warning.
+    - `spark.sql.shuffle.partitions` is `auto`: a shuffle has a task for each core; with Spark
+      Connect, 200.
 
     Raises InvalidFilter for a step that cannot run on Spark, before any job starts;
     InvalidArgument, EventRefused, and what the function raises.

@@ -2,6 +2,9 @@
 
 A typed channel converts values before its filters see them. So a device tests only the fields
 whose JSON values arrive as they are, and only if a value has such a type.
+
+While nobody wants its events, a new subscriber, a watermark and an acknowledgement may wait for its
+`interval`, 5 s by default.
 """
 
 from __future__ import annotations

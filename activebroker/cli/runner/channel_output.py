@@ -2,6 +2,15 @@
 
 A commit first stores its events with the mark, in one blob, and then publishes them. After a crash
 the supplier's count tells which of them are left, so each is spooled exactly once.
+
+The channel's type is `Json`, unless `--type` or the filter declares a class. At the end of their
+input, `run --spool` and `pub --spool` send the backlog if a broker answers, and otherwise leave it
+for their next run. `pub` stores no position.
+
+Without `--follow`, as under cron, `run --spool` on a single file continues across rotations, and a
+later run may add or omit `--follow`. A last line without a newline waits while its file is fresh.
+Use `--follow` from the first run for a folder or pattern whose files rotate, and with a filter that
+acts at the end of its stream.
 """
 
 from __future__ import annotations

@@ -4,6 +4,18 @@ Before a predecessor pauses, its parent begins to retain events for the heirs, a
 that has no place. The predecessor then delivers all its output. Each heir starts from a copy of its
 checkpoint, with the state of its own keys. Heirs of steps that fed each other feed each other, so
 their offsets still fit.
+
+A step that began at one place is divided with its state when a revision gives it several places.
+The same happens when the places outnumber the shards: their number then grows to its next multiple.
+Subscriptions continue, and the code may change in the same revision.
+- The step pauses while each new shard reads the old state. Old sinks complete their files.
+- The number of shards never falls. A `groups=` that is no multiple of it drops the states, and so
+  needs `prune`. A rollback restores the code, and keeps the shards.
+- Dead letters are not divided. Replay or discard them first, or give `prune`; a sink of dead
+  letters continues.
+- A join, a step on key groups, and a step that a channel outside the pipeline reads stay as they
+  are, and `serial` says so. If the revision also inserts or removes a step above, apply it once
+  more.
 """
 
 from __future__ import annotations

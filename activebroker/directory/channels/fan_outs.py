@@ -6,6 +6,19 @@ never handed over; one that has none yet changes to the fan-out when the first d
 
 Under the routing policy `SHARED`, it serves every subscription from the start, and so is the root
 of the channel's one tree: its output takes the routers' paths (`node/multicast/`).
+
+`status --all` shows the step as `CHANNEL.fan-out`. The channel's other suppliers send through it
+too, and a subscription whose credit is used up holds up all of them. Under `SHARED`, channels are
+spread over the brokers; `offload` and `distribute` do not apply to the subscriptions, and
+`fabric.routers()` shows no event rates for them.
+
+On a channel with small devices, these subscribers have a flow from each device instead:
+- Filters, logs and sinks, and subscriptions with `since=` that read spools.
+- A subscription that was the channel's only one when a device was there, or that has switched to
+  the channel.
+- Subscriptions that already had a flow from another kind of supplier when the first device came.
+  Subscribe again to share flows.
+- Subscriptions to a channel with a routing policy other than `rendezvous/shared`.
 """
 
 from __future__ import annotations

@@ -6,6 +6,47 @@ that were away, or died before their first own one.
 
 State does not leave an absent device. To merge it later, the directory would have to restart the
 running filter for each device that returns. Cost: such a move is refused.
+
+Filters with checkpoints in a spool include chains, and the first half of `partial=True`. Output
+goes into a checkpoint before it is sent, so the filter may use clocks, random numbers, timers and
+tables. That costs a snapshot and a synced write for each piece of work that has output. An idle
+filter writes nothing, nor does one with an exact predicate directly on the channel until it has a
+dead letter. `flush(acknowledged=True)` waits for the checkpoint and for the subscribers of the
+output.
+
+A device with a token runs only its own member's filters. Any other filter moves to the deriving
+process, or to a broker if that has exited, and the device applies only its predicate. Name a broker
+with `at=` to keep these events away from the deriving process.
+
+While a device is away:
+- `upgrade` or `reconfigure`: the device migrates its state when it returns. The new version filters
+  its backlog.
+- `upgrade` a second time: the device skips a version. If either upgrade has `migrate=`, the call is
+  refused and names the device.
+- Move the filter to `"supplier"`: the device gets its state when it returns. At least one supplier
+  must be present.
+- Move the filter away from `"supplier"`: `MoveRefused`, unless the filter is stateless and forwards
+  at most one event for each.
+- Replay dead letters: the device's letters stay if the filter has state, unless you name them.
+  Those after its last checkpoint always stay, even if you forget the device, since their events may
+  come again. Replay again when it is back.
+- Close the filter's channel: the device deletes the checkpoint when it returns. A new filter of
+  that name starts empty.
+
+At the device:
+- The disk is full: the filter waits, logs a warning, and tries again each second. Checkpoints do
+  not count towards `max_bytes`: leave room for twice the state, and 8 MiB of output for each
+  filter.
+- A new filter cannot be loaded, has shared objects, or is a partitioner: the filter moves to one
+  other place. While an absent device prevents that move, the supplier is refused, and retries.
+- Python changes to another minor version: filters with exact predicates continue. So do built-in
+  windows that use no function of yours, and read no field whose class is yours. For any other
+  filter with state, the supplier is refused and keeps its events: deploy the filter again from the
+  new Python, and it continues with its state.
+- A filter's state cannot be pickled: `channel.errors` shows the cause. After a restart the filter
+  starts empty, with a gap `state_unsaved`.
+- A checkpoint cannot be restored or migrated: the supplier logs the reason and retries. All its
+  events stay in the spool until you repair the device or close the filter's channel.
 """
 
 from __future__ import annotations

@@ -2,6 +2,38 @@
 
 Each flow from a device names the time, and how far the device has answered. When the answer is
 complete, the spool's own cursor covers the subscriber, and its flows are ordinary ones.
+
+Maps, windows, patterns and joins can start there too. All devices read at the same time, and skip
+the blocks that the predicate rules out. A window or pattern needs the times of all events, so its
+devices read every block. If the filter runs elsewhere, each device applies the predicate and the
+projection. Watermarks wait for every history.
+
+`answers` in `fabric.status()` has a row for each supplier, in one of these states:
+- `answered`: its history is acknowledged, and its events are live.
+- `reading`: it is still in its history. It is not idle.
+- `away`: it answers, or continues, when its supplier opens again.
+- `no spool`: it has none, or is a small device. Only its new events arrive. The process that has
+  asked logs a warning.
+
+If a spool has deleted events that may belong to the answer, before or while it is read, the device
+continues with its oldest event. The subscriber gets the gap `retention`, and the row's `gap` has
+one time range that covers all such events.
+
+The answer continues after an outage, a move, or a kill of the device. It also continues after a
+restart of a fabric with data directories; without them, the filter is derived again and starts
+over. Closing the derived channel lets the devices that are present finish their history. Closing
+the parent ends an unfinished answer with an error.
+
+- Other subscribers get nothing twice, and their events do not wait. The device's
+  `flush(acknowledged=True)` and the end of its stream do wait for the answer, and its new events
+  count as backlog until then. If the device restarts during an answer, the events of its new run
+  wait for that answer.
+- A supplier that has ended its stream is not listed, and no watermark waits for it. It answers if
+  it opens again.
+- A channel with a log uses the log. Otherwise `InvalidSubscription` is raised for a position,
+  `until`, `follow=False` or a named subscription, and on a channel that is derived, has causal
+  order, or has no device.
+- The events have no `position`, and such a subscriber is never handed to a relay.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The devices of a channel, for the status and for metrics, and the clock offsets shown there."""
+"""The devices of a channel, for the status and for metrics, and the clock offsets shown there.
+
+`devices` of each channel in `fabric.status()` lists the devices. A `silent` device has missed a
+heartbeat, and a `closed` one is absent because its program has closed it. A port keeps what it has
+heard in memory: after its restart, a device has no clock in this list until its next upload.
+"""
 
 from __future__ import annotations
 

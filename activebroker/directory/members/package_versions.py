@@ -1,4 +1,10 @@
-"""Reports the places that run a filter with other versions of its packages than its author had."""
+"""Reports the places that run a filter with other versions of its packages than its author had.
+
+A filter records the versions of the distributions that its code uses directly. If any place, on Ray
+or not, has other versions, the program that derived the filter logs a warning, and `status` and the
+page list the differences; `fabric.status()["channels"]` has them as `other_versions`. The filter
+runs nevertheless, and after you upgrade a package, the same kept `derive` finds the same channel.
+"""
 
 from __future__ import annotations
 

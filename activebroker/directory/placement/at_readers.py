@@ -7,6 +7,13 @@ reader repeats events, and the step's subscribers drop those that they have.
 A repeated event therefore has to meet the same code. So a step changes at one place, with a
 checkpoint, and returns to the readers when the source has committed all events that the old code
 has processed.
+
+A new version of a step at the readers runs at one place until the old version's events are
+committed. The change is refused while a device of the channel is away. After a reader's crash it
+waits until the repeated events are committed, so resume a paused source first.
+
+If readers die three times in a row, each within a minute of its start, the steps at the readers run
+at one place for a minute. An event that kills its process is found there, and leads to quarantine.
 """
 
 from __future__ import annotations

@@ -4,6 +4,79 @@ Such a step has its stage at a broker. A device borrows the sources of a chain a
 own stream, sends results in place of events, and hands the states back. A chain has the id of its
 first step, and a single filter is a chain of one. The device knows what it holds; its record here
 serves `status`, and the changes that have to wait for its state or could not follow it.
+
+A device hands a state back as data that runs no code. Consumers get the same results in either
+place, as far as their versions of Python agree: from 3.12 on, `sum` rounds floats differently, for
+example. Each token that may publish to the channel can choose the broker of such filters, and make
+up their results for its own suppliers.
+
+For each pane of a partial window, the device sends the first event and one row for each key. It
+also sends each event that is late, or whose value an aggregate may refuse, so the broker keeps the
+dead letter. Float sums may be rounded differently than at a broker. Between two panes, a busy
+device makes one small request in each `interval`.
+
+With `ab.Auto()`, each device also judges its chain. It hands the chain back if it cannot keep up,
+or if the results have been 16 KiB larger than the events would have been, over at least 100 events.
+It tries again after 30 s, and waits twice as long each time, up to an hour. The other devices
+continue.
+
+Changes while a device runs a step
+----------------------------------
+- `supplier.offload(to="atlanta")`: the filters move to that broker, until `to="supplier"`. A new
+  run begins with them at the device.
+- `device.supplier(channel, offload="auto")`: the device hands its filters back and takes them again
+  as other suppliers do under CPU load.
+- `upgrade` or `reconfigure`: each event that is published afterwards meets the new version, as may
+  the device's backlog, which includes the events of its last `interval`. The broker migrates the
+  device's state at its next request. If that fails, the device keeps its state and its events,
+  `status` shows the error, and the next upgrade gets that state as it is. While a device holds the
+  filter, another key or kind of filter, one that uses event time, or a window's other `lateness` is
+  refused; so is a second change before that request, if either has `migrate=`.
+- `apply` or roll back a revision that changes one step: as with `upgrade`.
+- `apply` or roll back a revision that changes several steps, or inserts or removes one: the
+  revision waits until each device has handed the affected steps back, so each event meets the steps
+  of one revision. An idle device does so at its `heartbeat`. After the `timeout` nothing has
+  changed, and the error names the device: apply again, or forget an absent device.
+- Subscribe to a step within a chain: the chain ends there for all events that are published
+  afterwards. A `switch` to that step waits as a revision does.
+- `move` the filter to a broker: each device hands it back at its next request. `move("supplier")`
+  offers it again.
+- Close the filter's channel while a device holds it: `on_end` does not run for that device, and
+  consumers get a gap `state_lost`. So they do if you forget the device, or replace its spool.
+- Replay dead letters: a device that has their state hands it back at its next request. The replay
+  waits for that, up to its `timeout`.
+- Read `channel.state()`: it has no entry for the streams that devices hold.
+
+Why a step stays at the broker
+------------------------------
+- A predicate does its work: it has no state, and the analysis understands it; or its subscribers'
+  predicates pass through it. The device applies those, and runs such a step only as part of a
+  longer chain.
+- The step before it stays there, or has another consumer: a chain begins at the devices' channel,
+  and has up to 16 steps.
+- It is no map, plain or keyed filter, or half of a window. That excludes patterns, joins, rule
+  sets, `map_batches`, predicates given as strings, and filters that are shared or async, start in
+  the past, or use tables, shared objects, `on_idle` or intercept hooks.
+- It is another window than `Tumbling` or `Hopping` with `Count`, `Sum`, `Min`, `Max` and `Mean`, or
+  it has a time zone, months, `where`, `emit_every`, `max_jump`, `max_open`, a key function or a
+  nested field. Put a filter before the window in place of `where`.
+- The device has the client of release 0.4, or the fabric's upgrade is not finalised: the device
+  runs only a filter directly below its channel.
+- Its key is a nested field, as in `"meta.zone"`.
+- It uses event time: `on_timer`, `on_late`, `lateness` or `ttl`.
+- Its code needs more than the standard library: your own functions, plain classes and dataclasses
+  come along, up to 64 KiB with their constants. Their source files must exist where you derive the
+  filter. Enums and named tuples do not come along. The device declines a filter that its Python
+  cannot load.
+- Its events are no `Json`, nor dataclasses of `int`, `float`, `str` and `bool`, which may be
+  optional.
+- Its state is no data, or exceeds 1 MiB: data are numbers, strings, bytes, times, decimals, events,
+  the containers of `builtins` and `collections`, and objects of your classes. Globals and closures
+  must not change.
+- It raises, or an event needs converting: the device hands it back before that event, so the broker
+  reports the failure and keeps the dead letter. The device asks again after 30 s, and waits twice
+  as long each time, up to an hour.
+- The channel has 16 earlier chains for devices.
 """
 
 from __future__ import annotations

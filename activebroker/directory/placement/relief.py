@@ -4,6 +4,25 @@ The supplier's thread reads the counters of its own node, and `balancing/offload
 request, `Relieve`, lets the directory choose the broker and the filters. A filter moves as a whole,
 with the stages at all its suppliers; predicates stay where they are. The directory stores which
 supplier a filter has relieved, so the supplier's next run can take it back.
+
+What goes to the broker depends on what the supplier finds for 3 s:
+- Its filters work 70 % of the time, and are 2 s behind: the filters at `"supplier"` that run
+  Python, with those beside them.
+- Its link is 2 s behind, or sending takes 70 % of a core; and one copy for a broker would save 30 %
+  of the bytes: all filters at `"supplier"`, and the fan-out.
+
+The broker is one in the supplier's zone, if there is one. A slow consumer causes no offload. The
+supplier takes the work back after 30 s below half the rate that it could handle; if it soon falls
+behind again, it waits four times as long. `status` lists the filters that are away. If events wait
+for its filters when it is closed, `close` waits up to 10 s for the decision to offload.
+
+- A user's own `move` overrides the offload.
+- The supplier of an invited member moves only that member's filters, and those on which it has the
+  role `admin`.
+- If a move is refused, as for a filter with state at an absent device, the supplier logs the reason
+  and tries again later.
+- If the supplier closes meanwhile, the filters stay at the broker until its next run has published
+  for 30 s.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Pools that several steps share: those of a pipeline, or the parts of a source or a sink."""
+"""Pools that several steps share: those of a pipeline, or the parts of a source or a sink.
+
+A shared pool grows and shrinks as that of one filter does. An actor's load is its share of a CPU,
+or the share of time that its filters take. The lag includes the records that wait in Kafka.
+"""
 
 from __future__ import annotations
 

@@ -135,7 +135,7 @@ def serve(
     `[limits]`; see docs/operate/resources.md. `compression`, `heartbeat`: see `connect`.
 
     A `gateway` is dialled only from inside its site, and carries all traffic of the processes that
-    join at its address; see docs/guide/devices.md. By default a broker is one if it has a `zone`
+    join at its address; see docs/guide/sites.md. By default a broker is one if it has a `zone`
     and neither `data` nor `advertise`, and the broker that it joins cannot dial it.
     `launches` is for a `RayFabric`: this process starts the actors of each `RayPlace`.
 

@@ -10,6 +10,48 @@ Each step becomes one of these:
 - a step at one place.
 
 A running step gets its first shards, or a multiple of those that it has, as *heirs* of its keys.
+
+A step is divided under these conditions:
+- A source has a reader at each place if it is Kafka, or a folder or a prefix with several files. A
+  folder needs `shared=true`.
+- A stateless `filter`, `map` or `flat_map` runs at the readers if it is directly below them.
+- A window with `partial=True` is in shards by supplier if it is below readers, and does not name
+  its `suppliers`.
+- A window, a pattern, an interval join or a shared keyed filter is in shards by key if its key
+  consists of fields with strings or numbers, and the steps below can follow it.
+- Any filter that is not `shared` is in shards by supplier if it is below readers, and the steps
+  below can follow it. Each partition has its own instance anyway.
+- A sink is in shards by its key; without one, by supplier if it is below readers. It has to be
+  Kafka, PostgreSQL with a `key` and independent rows, a folder in a bucket, or a folder with
+  `shared=true`.
+
+A step *follows* a divided one if each of its shards can take all output of one shard above. The two
+then run at one place. These steps follow:
+- a stateless filter, `map` or `flat_map`;
+- a sink without a key, or whose key has the fields of the key above. If a step between has given
+  those fields other values, the sink writes all events, and reports `KeyChanged` in its `errors`:
+  their order within the new key may differ from that at one place;
+- a keyed filter without timers, `ttl` or `lateness` whose key has those fields, if the analysis
+  shows that the steps between copy them;
+- below shards by supplier, any filter that is not `shared`, and any sink that can be divided.
+
+A log that no step reads takes the union of a new window's shards. It has each key's results in
+order. Any other step needs the whole order of its parent. A parent that runs Python for each event
+then gets key groups, between one partitioner and one merger. A parent on columns runs at one place.
+
+Several readers turn the one stream of a folder or a prefix into several. So the pipeline's `at=`
+divides such a source only if its events go through stateless steps to sinks without a key, or to
+steps that put them into time order. An `at=` of the source's own divides it in any case.
+
+These steps stay serial, each with its remedy; docs/guide/scaling.md has the others:
+- A `flat_map` that was inserted into a running pipeline, or that began undivided: give it and the
+  steps below it new names.
+- A `flat_map` whose events are of several classes, or reach a log, a webhook, a union, a join or
+  key groups, which need an offset for each event: write to a topic, and continue from there.
+- A lookup or an async step above a keyed step, which needs each supplier's order: put it below that
+  step, or let it write to a topic that the keyed step reads.
+- A window above another window, a join, a log that a step reads, or a sink of one file: write to a
+  folder or a topic, and continue from there.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A window with `partial=True` as two steps, so that its first half can run in shards."""
+"""A window with `partial=True` as two steps, so that its first half can run in shards.
+
+The shards have checkpoints, so a crash loses no pane. They begin beside their partitions' readers,
+and their number stays: use `groups=` to leave room for more places. A window that began undivided
+stays so.
+"""
 
 from __future__ import annotations
 

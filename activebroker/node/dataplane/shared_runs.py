@@ -8,6 +8,18 @@ own dead letters.
 The packer gives a filter a digest if its output depends on nothing but each event. Filters are
 equal if their author, digest, predicate, types and fields are. The digest is not signed, but the
 author is: a false digest affects only its author's own filters.
+
+For equal filters at one place, that means:
+- With an exact predicate, they are evaluated once, and their output enters a zone once.
+- The same holds if the analysis finds them free of state and effects, with at most one result for
+  each event, while they keep pace with each other.
+- Windows and patterns run each by itself, and the output of each enters a zone. At their default
+  place, their input enters once instead.
+- Any others run each by itself, and their output enters a zone once where the rows are equal.
+
+A filter also runs by itself if it has `on_start`, attributes from before an upgrade, or a
+constructor that calls or looks up anything. To share in the last case, derive an instance. Filters
+of different members never share a run.
 """
 
 from __future__ import annotations

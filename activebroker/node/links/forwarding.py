@@ -2,6 +2,37 @@
 
 It lies below the links, which stay end to end and send again what is lost on any leg. So a broker
 may drop a parcel at any time, and has no state that matters.
+
+Gateways
+--------
+All traffic of a site with the outside, including requests and moves, shares its gateway's
+connection to the hub, the broker at which the directory runs. With `--join`, these options make a
+broker a gateway:
+- `--gateway --listen tcp://192.168.1.1:7400`: a gateway for all that reach this address.
+- `--no-listen`: a gateway for its own machine, at a loopback port that changes with each start.
+  With `--listen`, the same as `--gateway`.
+- `--zone ship --listen ...`: a gateway if the hub cannot dial it within 5 s of its first contact.
+  `--no-gateway`, `--advertise` and `--data` skip the test.
+
+A gateway needs the fabric's key; its devices may have tokens. It has no `--data` and no copy of the
+directory, and is the last choice for recovering others' filters. Gateways do not nest. With
+`--gateway` or `--no-listen` it may start before its hub.
+
+- A connection is reset, or the directory changes its broker: lost frames are sent again.
+- A gateway dies: its devices change to another gateway of their zone and stay in the fabric.
+  Without one they are cut off until it has restarted. Devices with tokens reach only the hub until
+  it has joined again.
+- A site is cut off for less than the failure timeout, 10 s by default: flows and filters inside the
+  site continue. Requests, and flows to the outside, wait.
+- A site is cut off for longer: spooled suppliers keep publishing to disk. Other suppliers fill
+  their buffers and then wait. Delivery, filters and the gateway's sources stop, also inside the
+  site; a fabric of its own would continue. The rest of the fabric continues, and recovers the
+  gateway's filters.
+- The link returns: the gateway retries for ever, so it and its programs rejoin.
+
+All traffic between sites passes one hub broker, even that between two gateways of one zone. A
+broker holds at most 256 MiB for others; beyond that it drops the longest backlog, which its origin
+sends again.
 """
 
 from __future__ import annotations

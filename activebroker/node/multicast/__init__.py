@@ -33,4 +33,15 @@ Invariants:
    Otherwise two frames could wait for each other.
 3. If the first broker is the target, the `Multicast` takes the frame's place on the link.
 4. Invited members neither send nor pass on a `Multicast`.
+
+Filters in a zone share the union of their input. Behind a gateway, subscriptions to a root channel
+with the policy `direct` share a copy too. Limits of the one copy for each zone:
+
+- Each consuming process still has its own headers, acknowledgements and heartbeats. For a trickle
+  of single small events, these outweigh the events.
+- A process gets its own copy while it is over 8 MiB or 512 batches behind the others, or while its
+  own link has a backlog.
+- The process of an invited member receives shared events, but sends a copy to each process.
+- A zone that is cut off holds up a sender only when its consumers' credit of 4 MiB is used up, and
+  until they are declared dead.
 """

@@ -3,6 +3,10 @@
 A shard is an ordinary filter or sink that gets only the events of its own keys. The upstream
 outlets select those, so there is no partitioner, and each shard aligns its own inputs.
 docs/internals/shards.md describes how readers, shards and pipelines work together.
+
+The step's channel is the union of its shards, such as `minutes/1of3` to `minutes/3of3`.
+`status --all` lists its inputs as `minutes/minutes/1of3` and so on, and the steps at the readers as
+at `supplier`.
 """
 
 from __future__ import annotations

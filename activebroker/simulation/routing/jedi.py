@@ -1,6 +1,6 @@
 """JEDI's two strategies under the load of Bricconi, Di Nitto, Fuggetta and Tracanella, "Analyzing
 the behavior of event dispatching systems through simulation" (2000). See
-docs/performance/experiments.md for the model.
+docs/performance/papers.md for the model.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""Sinks that cannot stage rows. Tasks write those that store marks, and the driver the rest."""
+"""Sinks that cannot stage rows. Tasks write those that store marks, and the driver the rest.
+
+Tasks store their progress with their rows, and a later attempt skips those rows. If it gets other
+rows, as after a step that reads the clock, the run fails. A task waits up to 10 minutes for a
+server that is down.
+
+Each task that writes to Kafka or PostgreSQL stores its progress as a mark, in the sink's marks
+topic or table. The driver removes the run's marks when the run ends or fails, and a task that
+outlives its run then writes nothing. In PostgreSQL, that needs `DELETE` on the marks table; without
+it, a warning says that the marks stay.
+
+Each run also removes the marks of runs that began over 7 days ago, such as those of a killed
+driver. So a run that takes longer may fail.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,21 @@
-"""Spark's own scan of Parquet files, where their footers prove that it gives a source's rows."""
+"""Spark's own scan of Parquet files, where their footers prove that it gives a source's rows.
+
+Spark scans files named `*.parquet` without Python if all their footers show that no row needs a
+conversion or can be bad:
+- The channel has a class without validators or aliases. Its fields are numbers, booleans, strings,
+  bytes, dates, timestamps, or lists and classes of these.
+- Each field has a column of its type in every file. A folder such as `day=1` is no column.
+- The statistics rule out nulls in fields that cannot be None, and dates before 1900. Timestamps
+  have no nanoseconds, so give pandas `to_parquet(..., coerce_timestamps="us")`.
+
+The fabric's reader takes all other files, and objects. It also takes a large row group that has
+most of the rows, and more than 256 files whose order matters to a step. `explain()` shows `FileScan
+parquet` or `MapInArrow`.
+
+No footer shows whether strings are valid UTF-8, so Spark's scan reads the strings of all checked
+fields, and an invalid one fails the job. With `spark.conf.set("spark.activebroker.nativeScan",
+"false")` before `run`, the fabric's reader takes all files, and such a row is a bad record.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,30 @@
-"""Writes the sinks and logs of a pipeline: checks all, writes all, and then publishes."""
+"""Writes the sinks and logs of a pipeline: checks all, writes all, and then publishes.
+
+The driver checks every target before the first job, and raises `ConnectorFailed` for an existing
+file, a table that does not fit, or a server that it cannot reach. `mode=overwrite` replaces a
+sink's numbered files, and refuses a folder in which other `part-` files or partition folders would
+stay. A sink with `partition_by` only adds files, so empty its folder before you repeat a run. A run
+that adds to a folder with such data, without `mode=append`, logs a warning.
+
+The order of rows depends on the sink:
+- A folder has none. With `order_by` it has the channel's, by file name; with `partition_by` the
+  channel's within each folder.
+- Delta has none, and gets one commit.
+- A topic with several partitions and no `key` has none.
+- Kafka and PostgreSQL with `key` have the channel's order for each key.
+- A sink with one writer has the channel's order. That includes a table whose rows depend on each
+  other, and Delta with column mapping.
+
+Results of one time may be in another order than on a fabric. Where rows are shuffled for a sink,
+`spark.sql.shuffle.partitions` is the number of writers, and so of connections to a server.
+
+Kafka and PostgreSQL sinks are written one after the other, so add the sink of a parent table before
+that of a table which refers to it.
+
+Folders and Delta tables are published last. One local file gets all rows or none, but a text file
+with `mode=overwrite` loses its old rows when writing begins. Kafka, PostgreSQL, rolled files and
+logs keep what was committed, and a new run writes all rows again.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,34 @@
 
 The driver fixes the splits, so every attempt of a task reads the same records. Each task gets
 neighbouring splits, so the DataFrame has the order of the source.
+
+A channel is read by up to `spark.sql.shuffle.partitions` tasks, or by one for each core if that is
+more. Many files get a task for each 128 MiB. A large Kafka partition is divided by offsets. A
+PostgreSQL table needs `follow=false` only if it has `increasing`. Another package's scheme is read
+as NATS is: by one task, with `follow=false`. A large file is divided by its format:
+- Parquet: by rows, also within a row group.
+- JSON Lines in UTF-8: at line breaks.
+- CSV, JSON documents, text logs, other encodings: after one task has found where records begin,
+  without parsing them. Quoted line breaks are safe.
+- gzip, zstd: likewise, into at most 8 or 16 parts, since each part decompresses all that is before
+  it.
+- bzip2 and xz are not divided.
+
+A damaged file fails the job, whatever the session's `ignoreCorruptFiles` and `ignoreMissingFiles`
+say. For the DataFrames, all fields of all records are checked. For sinks, logs and tables, a source
+parses only what the steps need, as on a fabric. A record that is bad only in another field then
+counts as an event. A channel of `Json` always gets whole records.
+
+`run` fixes the files and their sizes, the versions of objects, and Kafka's offsets. Retries,
+speculative tasks and later actions ignore what is added afterwards.
+- If a file or an object is replaced or removed, the job fails. A file is recognised by its first
+  and last KiB. Spark's own scan has no such check, so leave its files alone during a run.
+- Kafka's compaction may remove records between two reads.
+- Other servers are read once for the sinks, and once for the DataFrames. An executor stores the
+  rows; if it is lost, the job may fail, but never mixes two reads. Platforms that refuse caches
+  store no rows.
+- No position is stored, so each run reads everything again. A Kafka source with a `group` begins at
+  the group's offsets, and does not advance them.
 """
 
 from __future__ import annotations

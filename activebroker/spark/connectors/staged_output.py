@@ -1,4 +1,24 @@
-"""Folders and Delta tables: every task stages files, and the driver publishes them."""
+"""Folders and Delta tables: every task stages files, and the driver publishes them.
+
+For folders and Delta, the driver publishes the files of one attempt of each task, in a bucket by
+copying. `mode=overwrite` keeps a folder's old files until then. No `_SUCCESS` file is written, and
+a single file keeps its hidden `.NAME.sink` beside it after the run.
+
+Spark's own writer fills a local or mounted folder of Parquet without `partition_by` and
+`roll_bytes`, if all fields are booleans, integers, floats, strings, bytes, dates or timestamps.
+Other rows pass through Python, as do an input's rows that were only filtered, which need checking.
+
+Without an event type, each task infers the columns of Parquet, CSV and Delta. If they differ, all
+tasks write again with the common columns, so they may write rows that a fabric's sink refuses for
+not fitting its first ones. Rows that a sink refuses are counted in `frames.lost`, under the sink's
+name, and the first is logged.
+
+A killed driver may leave these in a folder:
+- `_staging-ID/`: unpublished files, which no later run needs.
+- `_INCOMPLETE-ID`: the list of a run's files, of which only some were published. Later runs refuse
+  the folder until you move the list and those files away.
+- `_replaced-ID/`: the files that `mode=overwrite` was replacing.
+"""
 
 from __future__ import annotations
 

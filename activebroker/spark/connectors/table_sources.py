@@ -1,5 +1,8 @@
 """The tables of `fabric.table`. The driver reads one until it outgrows its `max_bytes`, and then
-leaves it to the tasks."""
+leaves it to the tasks.
+
+A table may have any source that a channel on Spark may have.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """The columns of a DataFrame as the fields of events.
 
 Conditions are written as SQL: each operation on a `Column` is about ten calls to Java.
+
+Spark's CSV reader checks only the columns that a query reads. So with `mode="DROPMALFORMED"`, a
+window counts a row that is bad in another column, even if
+`spark.sql.csv.parser.columnPruning.enabled` is false. To have all columns parsed, pass `df.cache()`
+to `apply`.
 """
 
 from __future__ import annotations

@@ -3,6 +3,17 @@
 Spark runs a Python function for every row, even inside a `CASE`, hence that scan, which Parquet's
 statistics often empty. Only files are scanned twice. Any other input could be expensive or differ
 when read again, and goes to Python whole.
+
+The columns are native with ANSI mode on or off. Some rows need Python: a None in arithmetic, a
+division by zero, `upper()` beyond ASCII, or an operand that could overflow 64 bits (beyond 2⁵² in a
+sum, beyond 2³¹ in a product of two columns).
+- If the schema and the code's guards rule such rows out, no Python runs.
+- Otherwise, for a batch scan of files with deterministic `select` and `filter`, a second scan sends
+  them to Python, and their results follow the others.
+- For any other DataFrame, Python gets all rows.
+
+Python also gets all rows with `supplier=` or `order_by=`, and if the output has an enum, a list, a
+copied struct, or a computed decimal or timestamp.
 """
 
 from __future__ import annotations

@@ -2,6 +2,17 @@
 
 No expression can overflow, so ANSI mode makes no difference. Sums of floats are left to Python:
 they depend on the order of the rows, which a `groupBy` does not keep.
+
+All parts of an `Aggregate` have to allow that:
+- The window is `Tumbling`, or `Hopping` with up to 32 windows for a row, and has no `months=`,
+  `zone=` or `emit_every=`.
+- The aggregates are `Count`, `CountDistinct`, `Min`, `Max`, `First` and `Last` of single values, or
+  `Sum` and `Mean` of integers and booleans. None has its own `where`.
+- The `key` consists of fields, and has no enum.
+- The `where` is exact in Spark, and cannot raise.
+- There is no `order_by`, no `max_jump`, and no `max_open` below the default.
+
+A `groupBy` has no limit on open windows.
 """
 
 from __future__ import annotations

@@ -50,6 +50,9 @@ def transpile_udfs(session: SparkSession) -> None:
     including for NaN and null. The others run as before, and Spark warns of each. Spark's own
     transpiler, to which NaN is larger than all numbers, is not asked.
 
+    The UDFs may compare numbers with constants. They need `useArrow=False`, and a lambda needs a
+    line of its own.
+
     Raises MissingExtra, if this PySpark has no transpilers.
     """
     require_extra()

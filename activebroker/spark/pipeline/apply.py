@@ -110,6 +110,58 @@ def apply(
     and that may not be null. With `on_error="skip"` such rows are dropped, logged as a warning, and
     counted in `lost`.
 
+    `apply` runs in Python whatever Spark would evaluate differently, such as `title()`, rounding to
+    digits, the sum of a list, integers above 2⁵³ beside floats, and patterns with unbounded
+    repeated groups. Strings compare as in Python, whatever their collation, and so do the names of
+    columns.
+
+    Python gets a struct as a whole, and an error shows only the columns that Python got. A filter
+    that may forward its input needs all columns, unless it only selects. A filter may use
+    broadcasts and accumulators, as any UDF does. With `on_error="skip"`, a filter that may raise
+    always runs in Python. A lossy conversion that a field's type does not allow fails its row. A
+    `shared` filter counts as stateful. The `time` of a `KeyedFilter` must be a column, and is the
+    default order; its unhandled late events are counted in `lost`.
+
+    Declare array fields with `Shape` in `event_type`, to get numpy views instead of lists. Some
+    columns reach Python in another form:
+    - Map: `dict`.
+    - Variant: its JSON value. Forwarding one with a date, a timestamp, bytes or a long decimal
+      fails the job, unless the filter only selects.
+    - Day-time interval: `timedelta`. Year-month interval: the number of months. Calendar interval:
+      `months`, `days` and `microseconds`.
+    - ML vector: a `Vector`, which is a sequence with `toArray()`, and stays sparse.
+    - Another user-defined type: the value of its `sqlType`.
+    - String, for a field that is an enum: the member of that name.
+    - Void: None; it is forwarded as a string column.
+
+    Without an `output`, these columns come back in their types. In a declared `output` and in a
+    pattern's steps, a dict is an array of `key` and `value`, and JSON is a string. A result that
+    does not fit its column, such as 2³¹ in an `int`, is a failed row. A column whose name is no
+    identifier stays only if the filter only selects; otherwise a warning names it.
+
+    An `Aggregate`, a `Pattern`, `Deduplicate`, and a shared keyed filter with a `time` are in time
+    order. A step of a pattern is a struct in the result. Without `supplier=`, all rows have one
+    supplier; a null or empty name is `(none)`. A row without a valid time is an error. In a batch
+    without `order_by`, the predicate reaches the data source, and `seq` in `causes` rises with the
+    DataFrame's order, which breaks ties within a supplier. With `order_by` or in a query, the
+    predicate runs after the times of all rows are read, and `seq` counts the supplier's rows.
+
+    In a streaming query:
+    - Rows are sorted only within a micro-batch, by `order_by` or by time. For a filter without
+      state, `event.seq` restarts with each micro-batch.
+    - Changed code continues with the old attributes. A state with bytecode fails under another
+      Python.
+    - A query with several stateful filters needs Spark's RocksDB state store, which is set for the
+      session unless you have chosen another.
+    - A filter in time order has as its watermark the minimum over the suppliers seen so far and
+      those declared in `suppliers=`.
+    - Rows wait in the checkpoint for the watermark. Built-in aggregates whose `key` and `where`
+      could be native, without `max_jump`, store only the columns that they need. If a restart's
+      `where` reads other columns, the former `where` holds for those rows. Other filters in time
+      order get whole rows, which changed code may need.
+    - A shared keyed filter gets its rows merged in time order only if it declares a `Watermark`.
+      Otherwise it gets each micro-batch at once, and follows the newest time of all suppliers.
+
     Raises EventTypeError, EventRefused, UnknownField or InvalidFilter at once, where columns, event
     type and filter do not fit together; MissingExtra without the extra. On a cluster, the first
     call for which Python has to run asks the executors, and raises SparkUnavailable if filters

@@ -1,4 +1,22 @@
-"""How the events of a step with state are divided among tasks, and in which order it gets them."""
+"""How the events of a step with state are divided among tasks, and in which order it gets them.
+
+In a sorted batch, a window without a key is divided by time. These steps stay in one task for each
+stream, each with its remedy:
+- A filter with state, a pattern or a join, without a key: a key, or `stateless=True`.
+- A window without a key that is not `Tumbling`, and has aggregates other than counts, `Min`, `Max`,
+  `First`, `Last`, and `Sum` or `Mean` of integers: `partial=True`, with which floats may round
+  differently.
+- A window without a key that is `Sliding`, unsorted, or in a query: a key.
+- A keyed filter with a `ttl`, timers or `lateness` whose key is a method: `shared = True`. In
+  `run`, such a filter stays in one task with any key if it is in a query, if its parent is not in
+  `inputs`, or if a step reads what its timers forward.
+- A `max_jump`, except for a step in time order over a sorted batch: no remedy.
+- In a query, a key function; in `run` also a date, UUID or enum key, in `apply` a float:
+  `buckets=`.
+
+To find late rows in unsorted micro-batches, or to count `event.seq`, one task for each supplier
+reads the rows before they are divided.
+"""
 
 from __future__ import annotations
 

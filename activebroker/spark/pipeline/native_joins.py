@@ -2,6 +2,13 @@
 
 Spark tests the interval for all pairs with equal keys. So the key also has a slice of time, as long
 as the interval, and a row of one side is copied to the two slices that may have its partners.
+
+An `IntervalJoin` runs in Python after a shuffle by key. It is Spark's own join, without a limit on
+waiting events, if:
+- both parents are batch scans of files, with scalar fields only;
+- the keys are integers, strings, dates or booleans, and the times are integers or timestamps;
+- `how` is not `"full"`, `max_events` has its default, and nothing below needs the order of its
+  results.
 """
 
 from __future__ import annotations

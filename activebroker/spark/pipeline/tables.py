@@ -2,6 +2,19 @@
 
 In a join, Spark puts beside each event the last row of each key that it looks up. The step then
 runs as ever, on a small table of the rows beside one batch of events.
+
+A streaming query reads a joined table again for each micro-batch. What happens beyond `max_bytes`
+depends on where the rows come from:
+- A channel: tasks measure its rows as JSON, and they do not pass the driver.
+- `fabric.table` of a file or a URL: the driver stops reading at about twice that size, and tasks
+  read the table as a source. A small `max_bytes` saves that time. Without `type=`, the first rows
+  of a file decide its type, and a row that does not fit fails the job.
+- A data frame, a list, or `load_table` of a file: the table is refused.
+
+A joined table has no `time=`. Only functions without state read it, by `cards[order.card]`, `get`
+or `in`. A key consists of the event's fields, perhaps in a tuple or with `str`, `int`, `lower`,
+`upper` or `strip`. Otherwise `run` refuses a large table, and names the step: compute the key, or
+look the row up, in a map above that step.
 """
 
 from __future__ import annotations

@@ -50,6 +50,13 @@ def udf(filter: object, event_type: type, *, on_error: Literal["raise", "skip"] 
     `SELECT * FROM flights WHERE late(dep_delay, origin)`. Where the predicate should reach the
     source of the rows, use `apply`.
 
+    Spark calls a table function row by row. Such a function also takes its arguments by name, as in
+    `items(id => o.id, …)`, or whole rows, as in `items(TABLE(orders))`.
+
+    If the function raises on rows that a join would drop, register `udf(...).asNondeterministic()`.
+    If Spark 4.3 raises `UNSUPPORTED_DATATYPE` over files with a collated column, set
+    `spark.sql.execution.arrow.pythonUDF.columnarInput.enabled` to `false`.
+
     Raises InvalidFilter for a filter that is stateful: SQL evaluates a function on rows in any
     order. Raises EventTypeError and UnknownField; SparkUnavailable, if the active session has
     executors on which filters cannot run.

@@ -1,4 +1,7 @@
-"""Whether a cluster's executors can run filters, asked before they have to."""
+"""Whether a cluster's executors can run filters, asked before they have to.
+
+Executors that join later are not checked.
+"""
 
 from __future__ import annotations
 

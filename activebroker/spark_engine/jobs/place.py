@@ -23,6 +23,23 @@ class SparkPlace:
     `session` is the program's own session; without it, the active one, or else a small local one
     that ends with the program. `tasks` is the number of brokers.
 
+    A lost task's filters recover elsewhere; the task's broker restarts, and you can move the
+    filters back.
+
+    Tasks share a stateless filter by rows, and a keyed one without `ttl`, `lateness`, `on_timer` or
+    `on_late` by key; they keep the output order. Windows, patterns and `derive_each` are not
+    divided. A lost helper task costs no event. Side effects are unordered, and may happen twice;
+    `on_start` runs again in each helper. An unpicklable state, or a portion over 256 MB, keeps the
+    filter in one task. Work is divided in units of 1 MB or one batch, so publish very large events
+    with `publish_batch`.
+
+    Where tasks cannot join the fabric (an embedded one, Spark Connect, no network route), each
+    micro-batch runs as a Spark job, with much higher latency. Windows, patterns and shared keyed
+    filters with a `time` then run in your own process. `spark.activebroker.trigger`, set before the
+    first event, sets the interval between jobs, at most `5s`. A job that loses its session is
+    retried on a new one; after three losses, or if the job itself fails, its events are lost and
+    reported.
+
     Raises InvalidName.
     """
 
