@@ -28,8 +28,8 @@ def test_from_nothing_to_a_restore_and_an_upgrade(tmp_path):
 @pytest.mark.slow(ci=True)
 @pytest.mark.timeout(600)
 def test_a_hub_a_site_and_a_device(tmp_path):
-    sections = (ROOT / "docs" / "guide" / "devices.md").read_text().split("\n## ")
-    follow(next(each for each in sections if each.startswith("A hub, a site")), tmp_path)
+    sections = (ROOT / "docs" / "guide" / "sites.md").read_text().split("\n## ")
+    follow(next(each for each in sections if each.startswith("Try a hub, a site")), tmp_path)
 
 
 def follow(page, tmp_path):

@@ -229,6 +229,40 @@ RUN = {
         payments.supplier().close()
         {TOTALS}
     """,
+    'fabric.apply(shop, at=["atlanta", "dallas", "houston"])': """
+        def shop(fabric):
+            minute = Aggregate(Tumbling(60), key="card", time="at", n=Count())
+            fabric.channel("orders", Order).derive(minute, name="minutes")
+        fabric.apply(shop, at=["atlanta", "dallas"])
+        @
+        minutes = fabric.channel("minutes").subscribe(timeout=120)
+        fabric.channel("orders").supplier().publish_batch(list(map(order, range(N))))
+        assert [e.content.n for e in islice(minutes, N // 60)] == [30] * (N // 60)
+    """,
+    "revenue = Aggregate(": f"""
+        {ORDERS}
+        @
+        assert sum(e.cents for e in results(orders.derive(revenue))) == 60_000 * (N // 2)
+    """,
+    'routing="hierarchical")': "@\nassert len(results(trades, trades, lambda n: dict(n=n))) == N",
+    'routing="rendezvous/shared")': """
+        @
+        assert len(results(positions, positions, lambda n: dict(n=n))) == N
+    """,
+    'counts = orders.derive(Totals, at="dallas"': f"{ORDERS}@\ntotals = counts\n{TOTALS}",
+    "running = orders.derive(Totals": f"{ORDERS}@\ntotals = running\n{TOTALS}",
+    "# survives a power cut": """
+        pump = untyped("readings")[0].supplier()
+        @
+    """,
+    'ab.Spool("/var/lib/pump"': "@",
+    "oslo = readings.supplier(": """
+        (readings,) = untyped("readings")
+        events = readings.subscribe()
+        @
+        oslo.publish_batch([dict(site="oslo")] * N)
+        assert len(list(islice(events, N))) == N
+    """,
     "supplier.distribute(": f"""
         {ORDERS}
         supplier, events = orders.supplier(), orders.derive(Totals, at="west").subscribe()
@@ -332,7 +366,7 @@ RUN = {
 
 FLIGHTS = """
 from pyspark.sql.functions import explode
-from activebroker.spark import SparkPlace, apply, apply_each, udf
+from activebroker.spark import SparkPlace, apply, apply_each, run, udf
 spark = session = activebroker.spark.session()
 def frame(*columns):
     return spark.range(N).selectExpr(*columns)
@@ -348,6 +382,55 @@ ON_SPARK = {
                     super().enqueue(event)
         @
         assert last.count() == N - 1
+    """,
+    "apply(flights.where(": "@",
+    "flight.is_late()": "@\nassert last.count() == N - 61",
+    "kept = apply(": "@\nassert printed == [(N - 61, 1)]",
+    "counts = apply(arriving": """
+        folder, checkpoint, target = map(os.path.abspath, ("in", "checkpoint", "out"))
+        flights.write.parquet(folder)
+        @
+        query.processAllAvailable()
+        query.stop()
+        assert [row.n for row in spark.read.parquet(target).collect()] == [3600] * (N // 3600)
+    """,
+    "run(archive, sinks=True)": """
+        lake = os.getcwd()
+        write("orders/a.jsonl", jsonl(order))
+        @
+        assert list(frames.written.values()) == [N // 2]
+    """,
+    'order_by={"orders": "offset"}': """
+        orders = frame("id AS offset")
+        shop = lambda fabric: fabric.channel("orders", ab.Json)
+        @
+        assert frames["orders"].count() == N
+    """,
+    "frames.serial.items()": """
+        def shop(fabric):
+            fabric.channel("orders", ab.Json).derive(Aggregate(Sliding(9), time="at", n=Count()))
+        frames = run(shop, {"orders": frame("id AS at")})
+        @
+        assert printed
+    """,
+    "def enrich(fabric):\n    cards =": """
+        from dataclasses import make_dataclass as record
+        Card = Order = record("Card", [("card", int)])
+        @
+        inputs = {"cards": frame("2 * id AS card"), "orders": frame("id AS card")}
+        assert run(enrich, inputs)["known"].count() == N // 2
+    """,
+    "buckets=128": """
+        folder, checkpoint, target = map(os.path.abspath, ("in", "checkpoint", "out"))
+        frame("id AS at").write.parquet(folder)
+        arriving = spark.readStream.schema("at long").parquet(folder)
+        def shop(fabric):
+            hour = Aggregate(Tumbling(3600), time="at", n=Count())
+            fabric.channel("orders", ab.Json).derive(hour, name="totals")
+        @
+        query.processAllAvailable()
+        query.stop()
+        assert spark.read.parquet(target).count() == N // 3600
     """,
     "hours = apply(": "@\nassert sum(row.n for row in hours.collect()) == N",
     "apply_each(events": """
@@ -412,6 +495,7 @@ ONLY_COMPILED = (
     "print(fabric.apply(shop, at=",
     'source.move(["atlanta", "dallas", "erie"])',
     *("RayFabric(", "replace(pool", "aio.connect(", 'backfill="spark"'),
+    *("at=pool)", "fabric.apply(shop, at=RayPlace("),
     "register(spark",
     'table="customers", key="card"',
 )
