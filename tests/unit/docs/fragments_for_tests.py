@@ -495,7 +495,8 @@ ONLY_COMPILED = (
     "print(fabric.apply(shop, at=",
     'source.move(["atlanta", "dallas", "erie"])',
     *("RayFabric(", "replace(pool", "aio.connect(", 'backfill="spark"'),
-    *("at=pool)", "fabric.apply(shop, at=RayPlace("),
+    *("at=pool)", "fabric.apply(shop, at=RayPlace(", "ab.Auto(among="),
+    'totals.move(to="dallas")\n',
     "register(spark",
     'table="customers", key="card"',
 )
