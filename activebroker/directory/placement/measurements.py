@@ -102,9 +102,7 @@ class Measurements:
     _asked_at: dict[str, float] = field(default_factory=dict)
     _stages: list[int] = field(default_factory=list)  # of the steps at brokers, at the last look
     _time: float = -math.inf
-    _newcomers: list[str] = field(
-        default_factory=list
-    )  # asked once, without a report yet
+    _newcomers: list[str] = field(default_factory=list)  # asked once, without a report yet
 
     def look(
         self, context: DirectoryContext, steps: Sequence[Derived], brokers: Collection[str]
