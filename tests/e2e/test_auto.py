@@ -260,7 +260,7 @@ def test_auto_is_refused_as_the_place_of_one_step():
             lambda: frames.derive(Every20th, at=ab.Auto),
             lambda: frames.derive(Every20th).move(ab.Auto()),
             lambda: fabric.apply(resizing, at=ab.Auto),
-            lambda: fabric.apply(lambda f: f.channel("frames").map(resize, at=ab.Auto())),
+            lambda: fabric.apply(lambda f: f.channel("frames").map(resize, at=ab.Auto()), name="p"),
         ):
             with pytest.raises(ab.errors.InvalidOption, match=r"apply\(pipeline, at=Auto\(\)\)"):
                 mistake()

@@ -36,8 +36,9 @@ def test_a_heavy_filter_goes_to_a_broker_and_comes_back(monkeypatch):
         def row(name):
             return next(each for each in fabric.status()["channels"] if each["name"] == name)
 
-        def is_at(place, name="below"):
-            return row(name)["at"] == row("heavy")["at"] == place
+        def is_at(place):
+            nodes = {e["channel"]: e["node"] for e in fabric.status()["derivations"]}
+            return row("heavy")["at"] == place and nodes.get("below", "") == nodes.get("heavy")
 
         with frames.supplier("camera", offload="auto") as camera:
             while not is_at("hub"):

@@ -222,11 +222,11 @@ def test_a_broker_restarts_with_a_filter_that_a_device_has_displaced(device_at, 
             assert taken(got, 1) == [(total,)]
 
 
-def test_status_says_that_a_pipelines_step_stays_at_the_broker(hub, device_at):
+def test_status_says_that_devices_may_run_a_pipelines_step(hub, device_at):
     def job(fabric):
         fabric.channel("readings", ab.Json).derive(Above, name="above", at="supplier")
 
     device_at(hub.url)._open("readings", "pump-7")
     hub.apply(job)
     reason = until(lambda: why(hub, hub.channel("above")), "the device")
-    assert "step of a pipeline" in reason and "may run it" not in reason
+    assert "small devices" in reason and "may run it" in reason
