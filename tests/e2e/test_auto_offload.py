@@ -10,6 +10,7 @@ import activebroker as ab
 from activebroker.balancing import offloading
 from activebroker.core.errors import InvalidOption
 from activebroker.fabric import auto_offload
+from activebroker.observe import report
 
 
 class Heavy(ab.FIFOFilter):
@@ -37,7 +38,7 @@ def test_a_heavy_filter_goes_to_a_broker_and_comes_back(monkeypatch):
             return next(each for each in fabric.status()["channels"] if each["name"] == name)
 
         def is_at(place):
-            nodes = {e["channel"]: e["node"] for e in fabric.status()["derivations"]}
+            nodes = {e.channel: e.node for e in report(fabric.status(), at=0).derivations}
             return row("heavy")["at"] == place and nodes.get("below", "") == nodes.get("heavy")
 
         with frames.supplier("camera", offload="auto") as camera:
