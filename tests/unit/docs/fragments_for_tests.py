@@ -119,11 +119,6 @@ RUN = {
         @
         assert len(results(last)) == N // 2
     """,
-    'quotes.subscribe(where="price': """
-        quotes = fed(root := typed("quotes", price=0), root, lambda n: {"price": n})
-        @
-        assert len(printed) == N - 101
-    """,
     "events.switch(Downsample": f"""
         {ORDERS}
         frames, events, Downsample = orders, orders.subscribe(), lambda frame: frame.id % 2 == 0
@@ -327,6 +322,289 @@ RUN = {
         (logs,) = untyped("logs")
         @
         assert len(results(matches, logs, lambda n: TRAIL | {"n": n % 2})) == N // 2
+    """,
+    'name="totals", at="dallas"': """
+        @
+        fabric.apply(shop)
+        assert len(results(fabric.channel("totals"), fabric.channel("orders"))) == N // 2
+    """,
+    '.state("c1")': f"""
+        {ORDERS}
+        orders.derive(Totals, name="totals")
+        shop = orders.supplier()
+        shop.publish(order(1))
+        shop.flush()
+        @
+        assert printed[0][0]["count"] == 1
+    """,
+    "since=monday, until=tuesday": f"""
+        {ORDERS}
+        from datetime import datetime
+        orders.log("log", at="atlanta")
+        monday, shop = datetime.now(), orders.supplier()
+        shop.publish_batch(list(map(order, range(7200))))
+        shop.flush(acknowledged=True)
+        tuesday, to_euros = datetime.now(), lambda e: {{"at": e.at}}
+        hourly = Aggregate(Tumbling(3600), time="at", n=Count())
+        @
+        assert Path("corrected.jsonl").read_text().count("3600") == 4
+    """,
+    'and order.country == "DE")': f"""
+        {ORDERS}
+        @
+        assert len(results(large)) == N // 2
+    """,
+    "class Chunks": f"""
+        {ORDERS}
+        @
+        assert len(results(chunks)) == N // 100
+    """,
+    'name="totals", keep=True, at="atlanta"': f"""
+        {ORDERS}
+        @
+        assert results(totals)[-1] == N // 2
+    """,
+    "class Sample(": f"""
+        {ORDERS}
+        import random
+        @
+        assert 0 < len(results(orders.derive(Sample, at="atlanta"))) < N // 10
+    """,
+    "def is_outlier": f"""
+        {ORDERS}
+        @
+        assert len(results(orders.derive(is_outlier, at="atlanta"))) == N // 2
+    """,
+    "class Thinning": f"""
+        {ORDERS}
+        @
+        assert len(results(orders.derive(Thinning))) >= N // 10
+    """,
+    "converted = orders.map": f"""
+        {ORDERS}
+        @
+        assert results(converted)[1] == Price(1, 600.0)
+    """,
+    "class Suspicious": f"""
+        {ORDERS}
+        write("model.pickle", "")
+        model = SimpleNamespace(predict=lambda frame: frame["cents"] // 60_000)
+        pickle = SimpleNamespace(loads=lambda _: model)
+        @
+        assert len(results(alerts)) == N // 2
+    """,
+    "for letter in totals.errors": f"""
+        {ORDERS}
+        totals = orders.map(lambda e: {{"n": 1 / e.id}})
+        assert len(results(totals)) == N - 1
+        @
+        assert len(printed) == 2
+    """,
+    "errors.replay(missing)": f"""
+        {ORDERS}
+        totals = orders.map(lambda e: {{"n": {{}}[e.id]}})
+        events, shop = totals.subscribe(), orders.supplier()
+        shop.publish(order(0))
+        totals.errors.wait(1)
+        totals.upgrade(lambda e: {{"n": e.id}})
+        @
+        assert succeeded == 1 and not totals.errors
+    """,
+    'totals.errors.add_sink("failed.jsonl")': f"""
+        {ORDERS}
+        totals = orders.map(lambda e: {{"n": 1 / e.id}})
+        @
+        results(totals)
+        last.wait(60)
+        assert "ZeroDivisionError" in Path("failed.jsonl").read_text()
+    """,
+    'on_error="stop", name="euros"': f"""
+        {ORDERS}
+        to_euros = lambda e: {{"euros": e.cents / 100}}
+        @
+        assert len(results(euros)) == N
+    """,
+    "class Balance(": f"""
+        {ORDERS}
+        @
+        assert results(orders.derive(Balance, at="atlanta"))[-1]["cents"] == 60_000 * (N // 2)
+    """,
+    "class Dormant": f"""
+        {ORDERS}
+        @
+        assert [e["at"] for e in results(orders.derive(Dormant))] == [N + 3598, N + 3599]
+    """,
+    "reconfigure(ttl=300)": f"""
+        {ORDERS}
+        class Sessions(Totals):
+            time, ttl = "at", 60
+        sessions = orders.derive(Sessions)
+        @
+        assert len(results(sessions)) == N
+    """,
+    "lateness=timedelta(seconds=30), n=Count()": f"""
+        {ORDERS}
+        row = lambda n: order(n + 20 * (n % 2))
+        @
+        assert sum(each.n for each in results(orders.derive(last), row=row)) == N
+    """,
+    "class Alarms(": f"""
+        {ORDERS}
+        @
+        payments.derive(Alarms, at="atlanta")
+        assert sum(each.n for each in results(minutes)) == N
+    """,
+    "max_jump=timedelta(hours=1)": f"""
+        {ORDERS}
+        row = lambda n: order(10**7 if n == 5 else n)
+        @
+        assert sum(each.n for each in results(orders.derive(last), row=row)) == N
+    """,
+    "reset_watermark(noon)": f"""
+        {ORDERS}
+        totals, noon = orders.derive(Aggregate(Tumbling(60), time="at", n=Count())), 60
+        events, shop = totals.subscribe(), orders.supplier()
+        shop.publish_batch([order(1), order(10**7), order(70)])
+        totals.errors.wait(1)
+        @
+        assert last == 1
+    """,
+    "dearest=Top(": f"""
+        {ORDERS}
+        @
+        assert sum(each.large for each in results(orders.derive(last))) == 10 * (N // 2)
+    """,
+    "reconfigure(lateness=120)": f"""
+        {ORDERS}
+        minutes = orders.derive(Aggregate(Tumbling(60), time="at", n=Count()))
+        @
+        assert sum(e.n for e in results(minutes, row=lambda n: order(n + 100 * (n % 2)))) == N
+    """,
+    "hours = payments.derive(": f"""
+        {ORDERS}
+        @
+        assert sum(each.cents for each in results(hours)) == 60_000 * (N // 2)
+    """,
+    '"right": "refers_to"': """
+        posts = typed("posts", id=0, refers_to=0, at=0)
+        @
+        assert len(results(replies, posts, lambda n: dict(id=n, refers_to=n - 1, at=n))) == N - 1
+    """,
+    "rock.union(": """
+        rock, jazz, folk = untyped("rock jazz folk")
+        @
+        events = songs.subscribe(timeout=60)
+        for parent in rock, jazz, folk:
+            feed(parent, lambda n: {"n": n})
+        assert len(list(events)) == 3 * N
+    """,
+    "class Unpaid": """
+        placed, paid = typed("placed", id=0, at=0), typed("paid", id=0, at=0)
+        @
+        events, shop, bank = unpaid.subscribe(timeout=60), placed.supplier(), paid.supplier()
+        shop.publish_batch([dict(id=n, at=n) for n in (1, 2, 900)])
+        bank.publish_batch([dict(id=n, at=n + 5) for n in (1, 900)])
+        assert next(iter(events)).content == {"unpaid": 2}
+    """,
+    'name="tiers", keep=True': """
+        (customers,) = untyped("customers")
+        @
+        customers.supplier().publish_batch([{"card": n} for n in range(N)])
+        assert tiers[N - 1] == {"card": N - 1}
+    """,
+    "deleted=lambda user": """
+        (users,) = untyped("users")
+        @
+        users.supplier().publish_batch([{"id": n // 2, "active": n != 1} for n in range(N)])
+        assert 1 in active and 0 not in active
+    """,
+    "p.card in blocked and": f"""
+        {ORDERS}
+        @
+        assert str(printed[0][0]) == "in_table(card, 'blocked') AND cents > 100"
+        assert len(results(alerts)) == N // 2
+    """,
+    "guessed = (": """
+        logins = typed("logins", user=0, at=0, failed=True)
+        @
+        found = results(logins.derive(guessed), logins, lambda n: dict(user=0, at=n, failed=n % 4 < 3))
+        assert len(found) == N // 4
+    """,
+    "price IS NOT NULL AND": """
+        (quotes,) = untyped("quotes")
+        @
+        feed(quotes, lambda n: {"price": 200 if n == 1 else None})
+        assert len(list(events)) == 1
+    """,
+    "in_python = orders.map": f"""
+        {ORDERS}
+        from zlib import crc32
+        @
+        assert vectorised.extraction.transform and not in_python.extraction.transform
+    """,
+    'batch.columns["cents"].to_numpy()': f"""
+        {ORDERS}
+        orders = fed(orders, orders)
+        @
+        assert sum(cents for (cents,) in printed) == 60_000 * (N // 2)
+    """,
+    "subscription = orders.subscribe(lambda event: print": f"""
+        {ORDERS}
+        @
+        feed(orders)
+        subscription.join(120)
+        assert len(printed) == N
+    """,
+    "latest = orders.subscribe(when_slow": f"""
+        {ORDERS}
+        @
+        feed(orders)
+        assert len(list(latest)) + latest.dropped == N
+    """,
+    "def report(gap)": f"""
+        {ORDERS}
+        @
+        feed(orders)
+        assert len(list(events)) == N and not printed
+        report(ab.Gap(1, {{}}))
+    """,
+    'chat = fabric.channel("chat", ab.Json, order': """
+        @
+        assert len(results(chat, chat, lambda n: {"n": n})) == N
+    """,
+    "keep_bytes=10 << 30": f"""
+        {ORDERS}
+        @
+        assert len(results(last)) == N
+    """,
+    "everything = orders.subscribe(since=0)": f"""
+        {ORDERS}
+        from datetime import datetime
+        orders.log("log", at="atlanta")
+        shop = orders.supplier()
+        shop.publish_batch(list(map(order, range(N))))
+        shop.flush(acknowledged=True)
+        @
+        assert len(list(stored)) == N and next(iter(recent)).content.id == 1
+    """,
+    "bill(event.content)": f"""
+        {ORDERS}
+        orders.log("log", at="atlanta")
+        shop, bill, subscribe = orders.supplier(), print, orders.subscribe
+        shop.publish_batch(list(map(order, range(N))))
+        shop.flush(acknowledged=True)
+        orders = SimpleNamespace(subscribe=lambda **options: subscribe(follow=False, **options))
+        @
+        assert len(printed) == N
+    """,
+    "# this starts the replay": f"""
+        {ORDERS}
+        orders.log("log", at="atlanta")
+        shop = orders.supplier()
+        shop.publish_batch(list(map(order, range(N))))
+        shop.flush(acknowledged=True)
+        @
+        assert len(list(islice(events, N))) == N
     """,
 }
 

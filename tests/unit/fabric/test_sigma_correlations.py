@@ -302,8 +302,8 @@ def test_matches_have_metadata_for_subscribers_and_sinks(fabric, type, tmp_path)
 
 
 def test_a_file_of_rules_correlates_flat_and_nested_events(tmp_path):
-    page = Path(__file__).parents[3] / "docs" / "guide" / "sigma-correlations.md"
-    (tmp_path / "many.yml").write_text(page.read_text().split("```")[1].removeprefix("yaml"))
+    page = Path(__file__).parents[3] / "docs" / "guide" / "sigma.md"
+    (tmp_path / "many.yml").write_text(page.read_text().split("```yaml")[2].split("```")[0])
     (tmp_path / "one.yml").write_text(
         "title: Failed\nname: failed_login\nlogsource: {product: windows, service: security}\n"
         "detection: {failed: {EventID: 4625}, condition: failed}"

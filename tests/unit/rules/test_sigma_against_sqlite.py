@@ -1,4 +1,4 @@
-"""Sigma rules match what pySigma's SQLite backend does, but for the differences in the guide."""
+"""Sigma rules match what pySigma's SQLite backend does, except as `SigmaRules` documents."""
 
 import os
 import re
