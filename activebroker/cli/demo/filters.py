@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import zlib
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -126,6 +127,11 @@ def steady_wind(distance: float, minutes: float) -> float:
         else:
             high = middle
     return (low + high) / 2
+
+
+def is_sampled(flight: Flight) -> bool:
+    """Whether a flight's aircraft is one of a twentieth. No predicate can express this hash."""
+    return flight.tailnum is not None and zlib.crc32(flight.tailnum.encode()) % 20 == 0
 
 
 def is_late(flight: Flight) -> bool:

@@ -393,7 +393,7 @@ RUN = {
         @
         assert len(results(alerts)) == N // 2
     """,
-    "for letter in totals.errors": f"""
+    "print(letter.traceback)": f"""
         {ORDERS}
         totals = orders.map(lambda e: {{"n": 1 / e.id}})
         assert len(results(totals)) == N - 1
@@ -448,10 +448,9 @@ RUN = {
         @
         assert sum(each.n for each in results(orders.derive(last), row=row)) == N
     """,
-    "class Alarms(": f"""
+    "idle_timeout=30, n=Count()": f"""
         {ORDERS}
         @
-        payments.derive(Alarms, at="atlanta")
         assert sum(each.n for each in results(minutes)) == N
     """,
     "max_jump=timedelta(hours=1)": f"""
