@@ -526,7 +526,8 @@ RUN = {
     "guessed = (": """
         logins = typed("logins", user=0, at=0, failed=True)
         @
-        found = results(logins.derive(guessed), logins, lambda n: dict(user=0, at=n, failed=n % 4 < 3))
+        row = lambda n: dict(user=0, at=n, failed=n % 4 < 3)
+        found = results(logins.derive(guessed), logins, row)
         assert len(found) == N // 4
     """,
     "price IS NOT NULL AND": """
