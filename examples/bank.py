@@ -2,6 +2,15 @@
 notice, which contains all three. The comments name the five calls of the paper's interface.
 
 Balance inquiries are in no step of the pattern, and so never leave the cash machine.
+
+The paper's five calls are these here:
+
+- Register: `notices = transactions.derive(pattern, at=...)`. `at="consumer"` is the paper's local
+  evaluation.
+- Unregister: `notices.close()`. Unregister all: `transactions.close()`, which ends all that is
+  derived from the channel.
+- Publish: `supplier.publish(content)`.
+- Add a listener: `notices.subscribe(callback)`, or iterate over `notices.subscribe()`.
 """
 
 from dataclasses import dataclass

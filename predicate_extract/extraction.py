@@ -80,6 +80,59 @@ def extract(
     A filter class may have the attribute `effects = "ignore"`: then an event that would only change
     its state, or be logged, need not arrive.
 
+    What the analysis understands, and how it treats that:
+
+    - Python functions, methods, properties, lambdas, `super()`: followed, up to 12 calls deep and
+      100 loop iterations.
+    - attributes that only `__init__` sets; `parameters`: constants.
+    - globals and closure variables that are never rebound or mutated: constants; in a notebook,
+      with their value at `derive`.
+    - attributes that methods change: unknown; other conditions still apply.
+    - a state change, logging, `raise`, an unknown call: the event matches, unless the class has
+      `effects = "ignore"`.
+    - `try`: the body is followed; events that raise in it match.
+    - enums, `isinstance`, `match`, lookups in constant dicts, string methods, `os.path`: conditions
+      on fields.
+    - a subtype's field, as in `isinstance(e, Temperature) and e.celsius > 90`: a condition, if the
+      field is a number, a string or a boolean.
+    - `any`, `all`, `sum`, loops over a list field: conditions on its items and their fields; not
+      nested loops.
+    - `ip_address(x) in NETWORK`, `.is_private` and its like, `.version`, `.subnet_of`, `.overlaps`:
+      conditions on fields; a string that is no address raises, as in Python.
+    - `fnmatch`, `fnmatchcase` with a constant pattern: a prefix, a suffix or a regular expression;
+      both are case-sensitive.
+    - loops over `e.values()`; `str(e)`, `json.dumps(e)`: searches in all fields of a dict; not
+      `e.items()`.
+    - `key in table`, `table.get(key)`: reads without effects; a key that has to be there becomes
+      `in_table`.
+    - numpy numbers: comparisons of integers and `float64` below 2⁵³; no arithmetic.
+    - `event.supplier`, `.type`, `.seq`, `.time`: the fields `$supplier`, `$type`, `$seq`, `$time`;
+      not on DataFrames.
+    - methods of an untyped content: unknown, unless its class lists them in `__pure__`, which
+      promises that they are quick and have no effects.
+
+    An exact filter runs only for the events on which its predicate raises. For a function without
+    source code, as one typed into a shell, the bytecode is analysed. Beyond about 950 conditions,
+    the excess counts as true, with the reason `too-large`.
+
+    In a chain of filters, conditions do not pass through unknown calls, nested fields, computed
+    timestamps or decimals, `__post_init__`, or transforms of untyped channels, but they pass the
+    fields that a pure step copies. A filter gets every event that its own predicate selects,
+    whatever its subscribers want, if:
+
+    - it has state or effects;
+    - it, or a stage upstream, is a log, or may forward late, several times, or with another header;
+    - it has `on_error = "stop"` and an inexact predicate;
+    - its subscribers have a predicate set, unless it is exact, or only selects untyped events;
+    - it is being reconfigured, or its process rejoined within the last 10 s.
+
+    The first subscription waits until every supplier has widened its predicate, and raises
+    `DeadlineExceeded` after 20 s.
+
+    `activebroker explain FOLDER --rules FILE.yml` adds ast-grep rules. With `metadata: {use: find}`
+    a rule finds filters, and with `metadata: {use: weaken}` it marks code as an effect, as in
+    `rule: {pattern: tenants.lookup($$$)}`.
+
     Raises: NotAFilter, if the target is none of the three, or if only a class can take arguments.
     """
     if parameters is None and isinstance(former := kwargs.get("modulated", ()), Mapping | None):

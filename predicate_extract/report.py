@@ -70,6 +70,33 @@ class Extraction:
     `projection` names the fields that the filter needs, with dots for nested ones. None stands for
     all, and `why_all` gives the cause. If it `passes_on` its input, its consumers may read others.
     `used` are the paths that it is known to need, also where it may need more.
+
+    A filter or map has an exact `transform` within these bounds:
+
+    - The output is a dataclass, `NamedTuple`, `msgspec.Struct` or dict, also nested; a `replace`;
+      or None. It is not a single value or several events, and has no pydantic or attrs constructor
+      and no default factory.
+    - Dicts may use `row | {…}`, `{**row, …}`, `dict(row, key=…)`, `copy`, `get`, `in`;
+      `row["key"] = …`, `+=`, `update`; `{key: … for key in CONSTANTS}`. They may not use computed
+      keys, `del` or `pop`, or be changed in a loop, in a helper, in a nested dict, or under two
+      names.
+    - Tables without `time=` may use `table[key]`, `table.get(key, default)`, `key in table`; the
+      fields of a row; `row | table[key]`; but not the properties and methods of a row.
+    - Values are fields, plain constants, parameters, arithmetic, comparisons, f-strings, `format`,
+      `join` of a tuple and the string methods of predicates; `datetime`'s `fromisoformat`,
+      `fromtimestamp` with a zone, their attributes and `isoformat`, and `strftime` with
+      `%Y %y %m %d %j %H %I %M %S %f %z %u %w %U %W %G %V %F %T`. State, other calls, enum constants
+      and `event.supplier` are not exact.
+    - Conditionals and helper functions may give up to 32 different outputs. The filter has no
+      hooks, keys, several parents or brokers, and is not async.
+    - The event type is `Json`, or a class that only holds its fields: without validators, aliases,
+      `__post_init__` or subtypes.
+
+    The code still gets each row on which an expression raises or its value does not fit the output:
+    None in a sum, an integer beyond 64 bits, NaN in `Json`. So results, order and dead letters are
+    Python's. `derive`, `move` and `upgrade` therefore refuse a place that lacks a module or has
+    another Python. In a chain of exact transforms over `Json` in one place, only the fields that
+    some step reads are decoded. Dead letters still have whole events.
     """
 
     name: str

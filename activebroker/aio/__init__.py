@@ -22,6 +22,9 @@ Taking and publishing events needs no thread. Every other call runs in a thread 
 neither the event loop nor its executor is held up, at most 32 of a fabric at a time. All can
 be cancelled: no event is lost by it; what was opened, or derived, meanwhile is closed again; other
 requests, as a move, are still carried out.
+
+A request such as a move still completes if its call is cancelled. Publishing and receiving need no
+extra threads. Every other call takes a thread, up to 32 for each fabric.
 """
 
 from activebroker.aio.channel import Channel

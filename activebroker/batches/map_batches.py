@@ -40,7 +40,74 @@ _SETTINGS: dict[str, Callable[[object], bool]] = {
 
 class MapBatches(BatchTransform):
     """The filter of `Channel.map_batches`, for `upgrade`, `activebroker run`, tests and Spark's
-    `apply`."""
+    `apply`.
+
+    A batch may have the events of several suppliers, and its columns are in the order of `fields`.
+    A string as `where` is faster than a function. pandas or Polars must be installed where the
+    filter runs. On Spark, it runs in `mapInArrow`.
+
+    A model's class may set `output`, `deterministic`, `on_error` and `needs`:
+
+    - Each place makes one instance, at the latest for its first event. Suppliers and key groups
+      share it, one call at a time. A broker that spreads key groups over worker processes has one
+      instance in each.
+    - `event_seconds` limits each call, but not the constructor. A move waits for a constructor that
+      is running.
+    - A move loads the model at its destination first, within its `timeout`, and is rolled back if
+      that fails. A recovery tries the next place.
+    - If the constructor raises at the first place, the events in hand become dead letters, and the
+      next events try again.
+
+    What the function gets:
+
+    - Arrays of numpy and pandas are copies, which the function may change. Arrow and Polars get the
+      stored columns.
+    - In pandas, `int | None` is `Int64`, `bool | None` is `boolean`, and a datetime is `datetime64`
+      with its zone.
+    - In numpy, `int | None` is `float64` with NaN, or objects in a batch with a value beyond 2**53.
+      A datetime is `datetime64`, in UTC if it has a zone. An array with a `Shape` is one array with
+      a further first axis.
+    - Other fields that are no numbers or booleans are objects in both.
+    - On a `Json` or untyped channel, the columns are the keys or attributes that occur in the
+      batch, and their types are inferred from it. A bare number or string is the column `value`.
+      Give `fields`, so that a key which a whole batch lacks is still a column of nulls. A column
+      has one type: `1` is a float beside `1.5`, and in Arrow and Polars `True` may be too, and
+      nested dicts gain their neighbours' keys. From `Json` to `Json`, a column that is returned
+      unchanged under its name keeps each event's own value, and without `fields` a missing key
+      stays missing. A typed channel is faster, and its columns do not depend on the batch.
+
+    What the function returns:
+
+    - In a mask, null counts as false. For `batch.drop_duplicates()`, return `~batch.duplicated()`.
+    - A table is in any of the four formats. With a class as the output, a field without a column is
+      copied from the event, and the events' columns that the class lacks are dropped. `Json` output
+      has the returned columns, without a pandas index. NaN becomes None wherever None is allowed.
+    - A pandas result is put back in order by the batch's index, also where `groupby(...).apply` or
+      `rolling` has made that its last level. An index of columns in another order is a
+      `WrongShape`. Other sorting is noticed only if the table has one of the given columns with its
+      values unchanged; the call then counts as failed.
+    - Sorting is not noticed in a mask without the batch's index, or in a table of only new columns.
+      That happens after `sort` or `join` in Polars and Arrow, and after `merge` or `reset_index` in
+      pandas.
+
+    When a call fails:
+
+    - A batch is also bisected if the call crashes its worker process, or returns a value that does
+      not fit. One bad event in 1,024 costs 20 further calls, and a function that always fails is
+      called about twice for each event. Side effects are repeated.
+    - A result of the wrong shape is not bisected: a wrong row count, a column that the output
+      lacks, or neither a mask nor a table. All events of that call become dead letters with
+      `WrongShape`.
+    - A call that fails only for large batches, for want of memory say, loses nothing. The filter
+      logs one warning.
+
+    Batches stay below `batch_size` in the first calls, and if a full one would hold up checkpoints
+    and moves for long. With `max_wait`, events wait until a batch is full or the time is over. The
+    wait ends early at the end of a stream, at `close`, `flush(acknowledged=True)`, `move` and
+    `upgrade`, and when the waiting events have used half of their sender's credit. On several
+    brokers, whole batches are dealt to the key groups, and the wait is for one batch for each
+    group.
+    """
 
     __not_state__: ClassVar[frozenset[str]] = BatchTransform.__not_state__ | {"_options"}
 

@@ -203,6 +203,22 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         returns that channel as it is: also after it was upgraded. Another `at` does not move it,
         and logs a warning.
 
+        Filters are compared by code, arguments and globals; another filter under a kept name raises
+        NameTaken. Without a `name`, another `at` derives a second channel.
+
+        The module `activebroker.shipping.analysis.projection` describes which filters take
+        `fields`.
+
+        A filter with `since`:
+
+        - The filter waits while the log's broker is away, and stops with `NotInLog` or `LogDamaged`
+          if events are gone. Retention does not wait for a stopped filter. Once it has passed that
+          filter, `upgrade` is refused: derive the channel again.
+        - After a restart without a data directory the filter reads the log again, and repeats its
+          output.
+        - `reconfigure` and `upgrade` wait for a running replay, and fail if that exceeds their
+          `timeout`.
+
         Raises InvalidFilter, FilterNotPicklable, UnknownField, EventTypeError, UnknownPlace,
         NameTaken, Closed, and PayloadRefused if the place cannot run the filter. With `since`:
         InvalidSubscription, NotInLog, LogUnavailable.
@@ -235,6 +251,14 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         The parents have one event type. Each supplier keeps its order, and is named
         `parent/supplier`. The union ends when all parents have ended. The options and the errors
         are those of `Fabric.derive`.
+
+        A union runs no code, at `"consumer"` or at the broker that `at=` names. Predicates
+        downstream reach the parents, unless they test the supplier, or a parent is at or downstream
+        of a log, a window, or another filter that may repeat or delay events.
+
+        Once a parent is closed, a union or a pipeline's join can no longer be upgraded. It has the
+        gap `lost_while_closing` if its process dies before a checkpoint has that parent's last
+        events.
         """
         if not others or not all(isinstance(each, Channel) for each in others):
             raise InvalidArgument(f"Expected channels, as in a.union(b, c); got {others!r}.")
@@ -266,6 +290,45 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         as a `Match` of its own. Other filters forward an event at once and as it is, or not at all.
         What one raises is in `errors`, under its name; the others get the event all the same. They
         run at one place, and move together. The other arguments are those of `derive`.
+
+        Keyed rules:
+
+        - A rule keeps the state of its name in an upgrade. Rules that forward the current event
+          unchanged share one `Match`. Anything else, such as a timer's output, is a `Match` with
+          one name.
+        - A rule with a `ttl`, or a keyed rule on an untyped channel, runs for every event, as it
+          does under `derive`.
+        - A rule with timers or `lateness` advances its watermark for each batch, even if it wants
+          no event of the batch. Unless the set is in time order, the parent then sends all events.
+
+        The cost of rules:
+
+        - The index covers `==`, `in`, numeric ranges, prefixes, suffixes, substrings, and regular
+          expressions that need a literal; also constants among the items of a list, set or dict, as
+          in `any(x.to in wanted for x in e.legs)` or `wanted & set(e.ids)`. Predicates with only
+          `!=`, `not in`, or ranges of strings, dates or decimals are evaluated for every event.
+        - Sigma rules, and Python rules with many text searches on an untyped channel, share one
+          scan of each field. Begin such rules with the test of their log source.
+        - Functions from one `def` or `lambda` that differ only in numbers and strings share one
+          analysis, if their predicate is exact.
+
+        Up to 64 rules of `derive_each`, or distinct predicates of subscribers, go upstream as one
+        simplified predicate. More go as a set, of up to 20,000 predicates and 32 MiB, which
+        suppliers, relays, logs and filters evaluate with an index. When a set changes, only the
+        difference travels. In these cases more events are sent, with the same results:
+
+        - A process that declines sets, or large sets, sends all its events; see `connect`.
+        - A set with a Sigma rule filters nothing upstream on a typed channel. Use a `Json` channel.
+        - While the index is being built, the first batches pass unfiltered. Each waits for up to
+          1 s of that work.
+        - If a batch takes over 1 s of CPU time, its rest passes. The process logs a warning after
+          three such batches in a row.
+        - While several subscribers come or go each second, all events pass, until about two seconds
+          after the burst; with a fleet of small devices, up to ten.
+
+        In the status's JSON and on the live page, a set is the predicate TRUE; the channel's `why`
+        gives its size, or names the rules that need all events. Offers, the keys of tables, file
+        statistics and the servers of connectors do not use sets.
 
         Raises as `derive` does, with the name of the filter; InvalidName.
         """
@@ -501,6 +564,24 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
         can `move`, and continues at another broker if its own is lost. It commits about once in
         `commit_interval` seconds, by default 0.25, or 1 for `gs://`. `options` are the store's,
         such as `endpoint`; each broker finds the credentials itself.
+
+        Closing a log keeps its events, and ends its consumer groups. Changing `compression` affects
+        new segments, which releases without that option cannot read. Each batch is compressed by
+        itself, so a log of single events gains little.
+
+        A log in a store:
+
+        - Give the URL as a string. A store that ignores conditional writes (`If-Match` and
+          `If-None-Match` on PUT) is refused when the log opens.
+        - `at` is the first broker to write; by default the fabric picks one that can open the log.
+          Calling `log` again with the same URL finds the log at whichever broker it is, and applies
+          the other arguments.
+        - `commit_interval` is 0 to 2. `endpoint`, `region`, `profile`, `auth` and `store.NAME` are
+          as for connectors, and may stand in the URL's query.
+        - The fabric stores the URL with its options, so `log` refuses literal keys. To use other
+          variables of the brokers, write `access_key_id="${LAKE_ID}",
+          secret_access_key="${LAKE_SECRET}"`.
+        - `activebroker.log.objects` describes the store's requests, rights and failures.
 
         Raises InvalidArgument, InvalidOption, UnknownPlace, NameTaken, Closed, and PayloadRefused
         if the log cannot be opened.

@@ -119,6 +119,23 @@ class DeadLetters(FailureLog):
     `len` counts them all; iteration yields those that are kept, oldest first.
 
     Each use asks the directory. Once the fabric is closed, it has what this process knew by then.
+
+    A letter shows at once, and is committed with the filter's next checkpoint. A recovery withdraws
+    later letters, since their events come again. If the filter has state, `replay` waits until a
+    supplier has sent those events. After its `timeout` it raises `ReplayFailed`, unless you name
+    the letters.
+
+    A keyed filter with a `time` finds a replayed event late if its watermark has passed it, which
+    is nearly always so with `shared = True` or several parents. Without `on_late` the letter then
+    stays, and its error becomes LateEvent. A replayed dead letter follows its supplier's other
+    events of the same time; it counts in open windows, but not in a pattern's matches.
+
+    A dead letter or late event has the fields that its filter was sent. If the filter, or a
+    subscriber to which it forwards, needs more by now, `replay` passes the other letters and then
+    raises `ReplayFailed`. The narrow letters stay unchanged.
+
+    If letters are dropped, a fabric with a data directory reports the gap `letters_dropped`. Bad
+    records of sources, and the letters of invited members' filters, have only the memory limit.
     """
 
     def __init__(self, member: Member, channel: str) -> None:
@@ -212,6 +229,18 @@ class DeadLetters(FailureLog):
         `supplier` and `seq`. The sink ends with the channel. The filter does not wait for it: if
         letters are dropped before they are written, the sink has a gap. The arguments, the
         `SinkHandle` that it returns, and the errors are those of `Channel.add_sink`.
+
+        Details:
+
+        - `content` is the event. It is a string for a source's bad record, and for an event that is
+          not kept or has no JSON form. A window without `fields=` is upgraded to `fields="all"`, so
+          that its late events are whole.
+        - A letter is written when it is committed, so a recovery does not repeat it. It stays in
+          `errors`. `replay` and `discard` first give the sink a few seconds to catch up.
+        - The filter never waits for the sink. A channel keeps up to 128 MiB of unwritten letters in
+          memory, or 1 GiB in a data directory. If a letter is dropped before it is written,
+          `sink.gaps()` has a gap with the cause `letters_dropped`.
+        - The sink ends with the channel. The status shows its events as a channel `NAME.errors-…`.
         """
         handle = self._member.add_letter_sink(self._member, self._channel, sink, at, name, options)
         self._before_sink()

@@ -189,6 +189,19 @@ class Endpoints(Generic[T]):
         - `balance` and `split` never move a connector, and some connectors cannot move at all; see
           docs/reference/combinations.md.
 
+        A source parses the top-level fields that any subscriber needs, in its code or in its
+        predicate:
+
+        - Other columns of Parquet are not read or fetched, and other cells of CSV are not
+          converted.
+        - For a class, other values of JSON are skipped, and those of Avro and Protobuf are decoded
+          but not converted. For `Json`, whole records are checked.
+        - Text logs, and a `Block` class of your own, are parsed whole. So are the records of a
+          class with a validator, a constructor of its own or `__post_init__`.
+        - A record that is bad or incomplete only in a field that nobody needs is an event. It
+          advances the watermark, so it can make good records late. Fields with a `Literal` or an
+          enum are always parsed: use one to keep out records of other kinds.
+
         Raises InvalidOption, UnknownPlace, NameTaken, Closed, and ConnectorFailed if it cannot
         begin. A server that is away is retried, and shown in its `status`.
         """
@@ -322,6 +335,40 @@ class Endpoints(Generic[T]):
         `on_gap` is also called when the fabric reports that events are missing or repeated. With
         `on_gap="raise"`, iteration raises GapDetected instead, and can continue. Without `on_gap`,
         iteration issues a GapWarning.
+
+        Reading a log:
+
+        - A `datetime` selects the first event that was published then or later, and all events
+          behind it in the log. If retention has deleted such events, that is a gap with the cause
+          `retention`. An event that is dated after the end of its segment, by the broker's clock,
+          does not decide the start. If a supplier's clock is under ten minutes ahead, or the log
+          was quiet for half of that lead, the start can be early by up to the lead. A time without
+          a zone is local.
+        - `event.position` is set if the subscription has `since` or `name`. Sequence numbers
+          restart whenever a supplier is opened, so `subscribe` refuses `since={"NYSE": 41}` if that
+          number is ambiguous.
+
+        Consumer groups:
+
+        - `since` is a position or a datetime, and `key` needs a typed channel. `where` should be
+          the same for all members. To change a group's key, close its members and reset it.
+        - An automatic commit includes an event once you ask for the next one, or once the event's
+          callback returns. Closing the subscription commits the last event too, unless an exception
+          ends the `with` block.
+        - When a member joins or leaves, the group's 101 partitions are rebalanced as members finish
+          their current event. A member that hangs delays the rebalancing indefinitely, unless it
+          has `when_slow="disconnect"`.
+        - A member with `commit_every=None` gives up partitions at its next commit, or after
+          `patience` seconds, and uncommitted events are repeated.
+        - If a member that was declared dead returns, its `commit()` raises CommitRefused once.
+        - While the log's broker is away, iteration waits, but commits and joins work. After a
+          restart of the fabric, members keep their partitions if they return within 8 s.
+        - If retention deletes uncommitted events, iteration raises NotInLog until `reset_group`.
+        - If the channel or its log is closed, members get the remaining events, and the group ends.
+          If the channel gets a log again, the group's first member gets a gap `log_closed`, since
+          no log has the events of the meantime. At the same path, the group resumes after its last
+          commit, or at `since` if that is earlier; elsewhere it starts as a new group does. The
+          fabric remembers the last 9,000 such groups.
 
         Raises InvalidSubscription, UnknownField, Closed; iteration raises NotInLog if the events
         that come next are no longer kept, and InvalidSubscription if a sequence number fits several

@@ -171,6 +171,16 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         of this channel (Cugola et al., "The JEDI event-based infrastructure", 2001). The events
         pass a sequencer at a broker, and are not routed. See docs/guide/consuming.md.
 
+        With causal order:
+
+        - `channel.move(to=...)` moves the sequencer, once the filters beside it have moved away.
+          One round trip to the directory carries at most 1 MiB of events.
+        - Only receiving an event establishes causality. To put an event of supplier `a` before one
+          of supplier `b` without that, call `a.flush(acknowledged=True)` before `b` publishes.
+        - The order survives the loss of the sequencer's broker, but not of the fabric. If no
+          process can take the sequencer, subscriptions end with `Unreachable`: close the channel,
+          and open it again.
+
         Raises UnknownChannel, ChannelTypeConflict, EventTypeError, InvalidOption, NameTaken,
         Closed; Unreachable or DeadlineExceeded if the broker for a sequencer does not answer.
         """
@@ -235,6 +245,16 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
 
         The other arguments, and the errors, are those of `Channel.derive`; without `since`, `at` is
         not "supplier".
+
+        The second copy of a parent that is given twice is a derived channel, `NAME.parent-2` if the
+        join has a name. Closing the join closes it too. Logs of several parents are not merged by
+        time.
+
+        A join that ends with one parent has the gap `parent_closed` if another parent has open
+        windows, timers, unread input or an unfinished source, or gets an event later. An event that
+        is published after the join has ended comes too late for its subscriptions. The join's
+        `gaps()` has the gap, and the process that derived the join logs it, at the latest when that
+        event's supplier closes.
         """
         seconds = None if keep else self._membership.lease if lease is None else lease
         return derive_from(
@@ -283,6 +303,44 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
 
         With `backfill`, the steps with `since=` and the filters below them read their logs in
         Spark's tasks, and then move to their places; see `await_backfills`.
+
+        Steps:
+
+        - A call that publishes, subscribes, waits or reads the status raises InvalidArgument in the
+          function. `keep=` and `lease=` have no effect. The channels of `fabric.channel` are never
+          removed.
+        - Sources and replays start last, so no new step misses their events. A log on a disk needs
+          `at=`. A step without `at=` stays wherever it is moved.
+        - A step's `at=` may be a `RayPlace`, whose actors it keeps from one revision to the next. A
+          step with a `SparkPlace` starts at a broker, and moves to Spark when the revision is in
+          force; it stays there as long as the applying process does.
+        - `at=` may name a broker that is away, if a running step or a stored revision of the
+          pipeline names it. As after a recovery, a new step then starts at another broker, and a
+          running one stays where it is. A log on a disk, or a source or sink of a local file, needs
+          its own broker. Any other unknown name is refused before any change.
+        - A kept channel that has the name of a step becomes that step, with its state. So does a
+          kept filter without a name that has the step's code and parent, and a source or sink with
+          its channel and URL. If such a connector cannot be taken over, the apply is refused.
+        - A step without a name is matched by its code, or else by the name of its class or
+          function, if that is unambiguous. So an unnamed step that you swap for another of its
+          class gets that one's state. A source or a sink without a name is known by its URL. The
+          folder of the files and the name of their module do not count.
+        - An apply undoes a manual `upgrade` or `close` of a step, and restarts a failed source. It
+          keeps the values of `reconfigure`.
+
+        The docstring of the result's class, `Changes`, has the effect of each edit, and the details
+        of `shadow` and `migrate`.
+
+        Failures:
+
+        - If a filter cannot be loaded or a state cannot be migrated, the pipeline continues as it
+          was, and only its new input channels remain. If a step's broker dies or hangs before the
+          revision is stored, `ApplyFailed` names it, with the cause `process_lost`: apply again. Of
+          two applies at the same time, the second is refused.
+        - While the changed steps pause, suppliers continue until their buffers are full. A step
+          whose replay has not begun is like a new one: its new version reads all that the log has.
+        - A new sink is checked at its broker first. Nothing changes if a variable is missing there,
+          a local path cannot be written, or a single file exists against its `mode`.
 
         Raises what the function raises, NameTaken, and ApplyFailed.
         """
@@ -336,7 +394,28 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         return find(self._membership, name)
 
     def status(self, *, timeout: float = REQUEST_TIMEOUT) -> dict[str, Any]:
-        """Return the members, the channels and every node's counters as plain data."""
+        """Return the members, the channels and every node's counters as plain data.
+
+        Each stage has these figures of its state. Each checkpoint updates them, so they are 0 at a
+        place that takes no checkpoints, such as "supplier".
+
+        - `state_memory_bytes`: An estimate for the cache and the indexes. Of a filter with plain
+          attributes, it is the size of their pickle, and the objects take more.
+        - `state_disk_bytes`: The size of the state store, with rows that are outdated. A process
+          keeps the newest 32 MiB of its stores in memory.
+        - `state_lookups`: Lookups of keys since the filter came to its place: one for each event of
+          a keyed filter, and one for each stored key that comes due.
+        - `state_cache_hits`: Lookups that did not have to read the store. A new key is a miss,
+          unless all keys are in memory.
+
+        A channel has the `fields` that it is sent, and `exact_transform`. `why_python` is the
+        reason why its step is not vectorised, or empty. `python_events`, shown as "in Python" by
+        `activebroker status --all`, counts the events that a step's code saw. For an exact filter
+        or transform, that includes small batches, for which the code is quicker. A vectorised
+        window, a sink and a table count none; patterns and `map_batches` count all their input.
+        `fabric.status()["nodes"][node]["links"][peer]["traffic"]` has the `plain_bytes` and
+        `sent_bytes` of a TCP connection.
+        """
         status: dict[str, Any] = msgspec.to_builtins(self._membership.status(timeout))
         return add_former_keys(status)
 

@@ -78,6 +78,12 @@ class FilterHandle:
         `timeout` is for each phase. By default it is 10 s, and a migration of keys takes as long as
         it advances.
 
+        Setting `lateness` or `ttl` makes no new version. A changed `ttl` counts from each key's
+        last event, and a first `ttl` from the change. A larger `lateness` does not move the
+        watermark back. On several brokers, adding or removing a `ttl` is refused if it would add or
+        remove the filter's watermark, or its only timers, which `on_expire` counts as. On several
+        brokers, the values change at one point for each key group.
+
         Raises InvalidFilter, FilterNotPicklable, PayloadRefused, and ReconfigurationFailed. With
         the cause "under_way" the change is still in progress after `timeout` seconds, with
         "partly_done" it was made at some suppliers only; otherwise the filter is unchanged.
@@ -137,6 +143,50 @@ class FilterHandle:
           stopped the pushdown of its subscribers' predicates continues to stop it.
         - After a restart without a data directory, the deriving process derives the last version
           that it knew. That may undo an upgrade by another process.
+
+        The filter pauses while its state is copied; `activebroker.fabric.requests.migration`
+        describes how a large keyed state avoids that. Each instance is created anew, and runs
+        `on_start`:
+
+        - Keys, timers, the watermark and shared objects carry over. Objects get the new code's
+          class of the same name. Unpicklable attributes come from the new code.
+        - Unchanged attributes that only `on_start` and its helpers set come from the new code if
+          those methods use only plain data. Otherwise they carry over, with a warning in the log of
+          the filter's process.
+        - Reconfigured values stay if the parameters and the constructor's arguments are the same. A
+          keyed filter's reconfigured `ttl` and the like stay if the new class declares the same
+          value as the old class, and has the same arguments.
+        - In a keyed filter, `migrate` also gets "key". An attribute that it leaves out gets its
+          initial value. Predicates never depend on carried or migrated attributes.
+        - Events that an absent supplier, or a device that has just restarted, has yet to send may
+          meet the new code.
+
+        A change fails if the new code raises while it loads, if the filter's broker dies, or if the
+        earlier events are not filtered and their results acknowledged within `timeout`, because of
+        a backlog, a slow consumer or a failing log. With the cause "under_way", the change
+        completes when the directory has stored the new state. With "partly_done", only some
+        suppliers or key groups have the new filter. It is safe to repeat an upgrade. To return to
+        an earlier version, call `fabric.channel(name).upgrade(Old)`.
+
+        For the repair of a stopped filter, see docs/guide/errors.md. Until the repair, the filter
+        and those upstream cannot move. A source without other consumers waits as long as the repair
+        takes.
+
+        - A repaired `on_error="stop"` filter waits up to 5 s for a new subscription, which then
+          begins with the failed event. A replay, an acknowledged flush, or a supplier that opens or
+          closes ends the wait. A subscription that comes too late gets a `Gap` if it replaces one
+          that the error ended, or when you replay. A filter does not wait if it has key groups, or
+          had only logs and sinks. If no process retains the failed event, its dead letter stays for
+          `errors.replay()`.
+        - The gap `filter_stopped` arises if the filter has blocked a program or another consumer
+          for 30 s, because 8 MiB are retained or a filter upstream waits for a checkpoint; or if an
+          MQTT source with other consumers has 8 or more unacknowledged messages, and has got no
+          more for 30 s.
+        - The same gap arises if a supplier's process ends, a closed supplier's name is opened
+          again, a filter upstream is changed or replays dead letters, or the repair changes a
+          join's predicates; and if the filter is not kept, or the fabric has no data directory.
+        - The gap `filter_repaired` arises if results were emitted after the checkpoint, and the new
+          code may make another number of them, or other results for some consumers.
 
         Raises as `derive` does, ChannelTypeConflict, and UpgradeFailed: then the old filter
         continues with its state, unless the cause is "under_way".
@@ -210,6 +260,9 @@ class FilterHandle:
         Objects come as dicts, so this process does not need the filter's code. If the filter is not
         shared and several suppliers have such a state, name one as `supplier`.
 
+        For another's filter, an invited member needs the role `admin` on the channel, and
+        `subscribe` on its parents.
+
         Raises InvalidArgument, InvalidFilter, FilterStopped, AccessDenied, and DeadlineExceeded if
         the filter is moving or away for `timeout` seconds.
         """
@@ -223,6 +276,12 @@ class FilterHandle:
         closed and ends after `to` opens again, and gets a second result. Any process that can load
         the filter may call this. `timeout` is for each phase. By default it is 30 s, and a
         migration of keys takes as long as it advances.
+
+        The late events stay dead letters, which `errors.replay()` adds to windows that end after
+        `to`. Keys that the jump has expired stay forgotten. To get their results, run that time
+        again with `since`, `until` and a `max_jump`, which holds back a single wrong timestamp, or
+        a `where` that leaves the wrong ones out. A filter that cannot be reset has to be derived
+        again from the log; see docs/reference/combinations.md.
 
         Raises InvalidArgument, InvalidFilter, PayloadRefused and UpgradeFailed.
         """

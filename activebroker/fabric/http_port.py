@@ -47,6 +47,66 @@ class Http:
     `max_rate`, `max_streams`
         Requests and WebSocket messages a second, and open streams, of each token and of the key.
 
+    Write a slash in a name as `%2F`. Unknown parameters of `/events` are refused.
+    `GET /channels/NAME` gives the type as a JSON Schema, with its parent types.
+
+    Publishing:
+
+    - Records are converted as a source does. A 422 lists the first 100 bad ones. A repeated `batch`
+      answers `"published": 0`; the greatest number is 2**30 - 2.
+    - Without `ack`, the events of requests that follow each other closely wait in the port for up
+      to 5 ms, and are sent as one batch. A request waits while consumers do not keep up, and ends
+      with 503 after 60 s without progress.
+    - Requests without `supplier` share one supplier for each port and token. A named supplier keeps
+      the order of its requests and its filters' state. It stays open at one port until it has been
+      idle for a minute, and other ports answer 409 for that name meanwhile. A request with `batch`
+      holds the name only until the request ends.
+
+    Receiving:
+
+    - Each message is `{"content", "supplier", "seq", "time", "position"}`; `time` is in nanoseconds
+      since 1970. The response begins when the subscription is in place. Events on which `where`
+      raises, such as `'a' > 1`, are sent.
+    - If retention has dropped the event after `Last-Event-ID`, the answer is 410. A client that
+      also sends back the response's header `Log-Id` is safe from a log that was replaced or
+      restored: it gets a `gap`, and then the events that are new to it. Without a log, the stream's
+      `id` is -2, and a client that reconnects with that id first gets a `gap`.
+    - The data of a message about the stream repeats its kind in `type`. A `gap` has the `count` and
+      the `seqs` of dropped events, or a `cause`. `skipped` has `seq` and `supplier`. After a
+      replay, the `id` of `end` is the last position that was checked. A comment every 10 s keeps
+      the connection open.
+    - With `name`, `since` applies only when the name is new. Reconnecting with `Last-Event-ID`
+      commits; nothing is committed merely because it was sent. `subscribe(name=...)` in Python uses
+      the same position, and `activebroker groups` shows its lag.
+    - Without a log, the port buffers `keep` events or 16 MiB for a client. With
+      `when_slow=disconnect`, a full buffer ends the stream with SlowConsumer. On Linux, the port
+      closes a connection whose client reads nothing for 60 s.
+    - A WebSocket also takes `supplier`, and its `publish` takes `batch`. On a channel with a log,
+      the first message is `{"type": "start", "after": 41}`, unless `since` is a timestamp.
+
+    Access:
+
+    - The health checks and the page's files need no credential. Roles, rights and revocation hold
+      as for any member. The cookie of `POST /session` is `HttpOnly` and `SameSite=Strict`, and ends
+      when the port restarts.
+    - nginx sends the name of its `upstream` as `Host` by default. Each of `origins` also gets CORS
+      headers.
+    - New connections get a renewed certificate a few seconds after its files have changed. While
+      certificate and key do not match, the port warns and keeps the earlier pair.
+
+    Limits, and what happens beyond them:
+
+    - `max_body`: the answer is 413, and a WebSocket is closed. `max_rate` and `max_streams`: 429.
+    - 10,000 suppliers of one token or of the key in a minute, and 100 members with a request under
+      way: 429.
+    - 64 KiB for the request line and headers, within 10 s: 400, or the connection is closed.
+    - Connections up to half of `ulimit -n`, which `activebroker broker` raises to its hard limit:
+      further ones are closed.
+
+    The port, `NAME/http`, and each member that uses it are processes of the fabric, which listen at
+    free TCP ports. If the broker has `--advertise`, they only dial, and so reach a process that has
+    `listen=False` through the directory's broker.
+
     Raises InvalidOption.
     """
 

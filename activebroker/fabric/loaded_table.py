@@ -90,6 +90,26 @@ class TableLoader:
         This process reads a file whole, before the call returns. With `follow=True` it does so
         again whenever the file changes; rows that are gone are deleted.
 
+        With `type=ab.Json`, all rows are dicts of JSON values. A URL's source runs at the broker
+        `at`, or else in this process. A file replaces the rows of an earlier run. A followed file
+        is also read at `sync()`, and `deploy` warns that following ends with the program.
+
+        - The file has to exist at the call, and a bad row refuses all of it. If a followed file
+          later has a bad row or is missing, the table logs a warning and keeps its rows.
+        - A column that a followed file gains becomes an attribute in the next run. In CSV and
+          Parquet, a renamed column refuses the file.
+        - Replace a followed file by renaming. A writer that pauses for 0.25 s exposes half a file,
+          whose missing rows are deleted.
+        - Without `type=`, the keys of a CSV file stay strings, and numbers find them too: `42` and
+          `"0042"` find `0042`. Read as a dict, the row has the key that you looked up, so
+          `event | row` keeps the event's key. `row.KEY` is the file's string.
+        - If a fabric without a data directory restarts, call `fabric.table` again: a reconnect does
+          not publish the rows again.
+        - The type is inferred once for each run. If it differs in the next run, that is another
+          table; `type=` prevents that.
+        - With `time=`, a file may gain or correct rows and lose whole keys, but not lose a part of
+          a key's history.
+
         Raises as `Channel.table` and `add_source` do, and EventRefused for a bad row in a file.
         """
         table = load_table(source, key, **options)

@@ -50,6 +50,43 @@ class Subscription(Closeable, Bound, Generic[T_co]):
 
     `errors` counts and shows the events that are lost because this process cannot decode them, for
     example without their class; the others are not affected.
+
+    The callbacks of a process share a pool of threads: one for each core, and two more.
+
+    - A subscription has one call at a time, in order. Callbacks on different threads overlap while
+      they sleep or do I/O.
+    - A callback stays on its thread, so a SQLite connection that it has opened stays usable. The
+      exception: if a callback holds a thread for 0.5 s, the other callbacks of that thread move to
+      a new one.
+    - A callback may close its own subscription. It still gets the events that have already arrived.
+    - With a `timeout`, a callback holds its thread while it waits for events. Leave it out if you
+      have many subscriptions.
+
+    Subscriptions of one process that each want a few events share their messages.
+
+    These calls are not blocked by a subscription that their own thread or task reads only
+    afterwards: a source's or sink's `wait`, a read of another subscription, `sync`, `move`,
+    `upgrade` and `apply`. After 3 s without a read, the full subscription takes up to 512 MiB into
+    memory. Beyond that, the call warns or raises `DeadlineExceeded`, and names the subscription.
+
+    When a process rejoins its fabric, its subscriptions first get the events that they have missed
+    from their channel's log. Meanwhile they hold up suppliers, as a slow consumer does. If the
+    channel has no log, or the log lacks the events or is unavailable, or over 4,096 suppliers have
+    ended meanwhile, they get a gap with the cause `consumer_away`. After a restart without data
+    directories, every subscription to a derived channel gets such a gap. So does any other that was
+    declared dead before that restart, or had not heard from a fabric for 7 s by then.
+
+    Without `on_gap`, the `gap` of the GapWarning is the `Gap`. Drops by `when_slow` warn once. If a
+    warnings filter makes the warning an error, it acts as `on_gap="raise"` does, which ends the
+    subscription of a callback.
+
+    With `fields`, the content of a `Json` or TypedDict channel is a dict with those of the keys
+    that the event has, and a channel of `object` refuses the option. The content of a class has
+    those attributes, and the methods of the class. `dataclasses.asdict(content)` gives the values
+    for any kind of class. `replace` and pydantic's `model_dump` raise, and `repr`, `==` and `hash`
+    use the fields that were sent, not the class's methods. A list, dict or `Json` field of a class
+    arrives whole, even if a name leads into it. The fields that `where` reads cross the network
+    too.
     """
 
     def __init__(
@@ -156,6 +193,23 @@ class Subscription(Closeable, Bound, Generic[T_co]):
         Returns, by supplier, the sequence number of that event. Suppliers that have left before
         belong to the old channel, those that come later to the new one. Other consumers notice
         nothing. To undo the switch, switch back.
+
+        Rare cases:
+
+        - Delivery pauses until every supplier has marked the point of the switch in its stream, and
+          the directory makes no other change in the channel's family meanwhile. After
+          `SwitchFailed`, the old channel continues.
+        - A new filter starts without state. Output that the old filter still holds back is not
+          delivered. If that filter has state and may hold output, the subscription gets a gap with
+          the cause `switched`.
+        - An aligned keyed filter on either way first gets the events that wait for its watermark.
+          All its consumers get a gap `switched` for the events that these overtake; with timers or
+          a `ttl`, also for the waiting events.
+        - A restarted source or a repeated numbered batch does not bring the events from before the
+          switch again. Where a lost supplier or filter makes the point of the switch uncertain, the
+          subscription gets a gap.
+        - Named subscriptions, logs and the channels downstream of them, and causal channels cannot
+          switch.
 
         Raises SwitchFailed, also if the events of before have not come within `timeout` seconds:
         the subscription then continues as it was. Raises InvalidSubscription, Closed, and as

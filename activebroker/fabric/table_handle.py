@@ -151,6 +151,20 @@ class TableMaker(Generic[T]):
         Forbidden rows remove nothing if the table has `time` or an enum in its key, or if the
         member may publish to the channel's root; the call then issues a FilterWarning.
 
+        For Kafka's tombstones, give the source `key=` too, and give the other fields of a class
+        defaults. On a `Json` channel, a row without the field of `deleted=` stays. If no row has
+        had that field and one has a similar name, the process that keeps the table logs a warning.
+        A map's result for a tombstone is a tombstone too; keep the key and the field of `deleted`
+        in it.
+
+        `max_bytes` counts the rows as stored, including replaced rows that a reader's checkpoint
+        may need. A pipeline can raise it and keep the rows. A reader that recovers also waits for
+        the directory's disk with each batch. If a fabric without data directories is lost, the
+        table begins again with its log, or empty with a warning.
+
+        An invited member may read another's table only if it may subscribe to all its rows. A
+        member's own table is kept at a broker with the fabric's key.
+
         Raises InvalidArgument, UnknownField, UnknownPlace, NameTaken and Closed.
         """
         spec = spec_of(key, time, time_unit, max_bytes)

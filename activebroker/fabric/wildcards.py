@@ -54,6 +54,19 @@ class WildcardSubscriber:
 
         The other arguments are those of `Channel.subscribe`.
 
+        In a pattern, `*` matches any characters, including dots; `?` matches one, and `[ab]` one of
+        a set. Case matters.
+
+        - `keep` counts all channels together, and a `Gap` names `channel/supplier`.
+        - Creating a channel waits for a round trip to each subscribing process. An error on one
+          channel ends the subscription.
+        - `Json` and `object` match only channels of that type. A channel with an incompatible
+          version of the class is omitted, with a warning.
+        - Invited members get the channels and rows that their token allows. A channel that does not
+          fit the token's `where` is omitted, with a warning.
+        - After a reconnect, each channel resumes as an ordinary subscription does. That includes a
+          channel that was created meanwhile.
+
         Raises InvalidName, EventTypeError, InvalidSubscription, UnknownField, Closed.
         """
         check_text(pattern, "pattern")

@@ -42,6 +42,61 @@ class Async:
     `needs`
         What it needs of the process that runs it, such as `Needs(network=True)`.
 
+    Options:
+
+    - `concurrency` holds for each place, key group or Spark task. `timeout` also bounds each async
+      hook. The pause between attempts doubles from 0.1 s to 5 s, and is shortened at random by up
+      to half.
+    - A class may have the options as attributes. An upgrade keeps the options that it does not
+      name, except `deterministic`. Only an upgrade changes the options of a kept channel.
+    - An invited member's filter needs `ab.Needs(network=True)` to connect.
+
+    Calls:
+
+    - `flat_map` also takes an async generator. Bind further arguments with `functools.partial`: a
+      lambda that returns a coroutine is not async.
+    - Nothing that a failed attempt has forwarded is emitted. Each attempt gets a fresh copy of the
+      content.
+    - There is no unordered mode. A slow call delays a window downstream, but makes no event late.
+      If the window lets suppliers become idle, allow them more time than a call takes with its
+      retries.
+    - A call may look keys up in a table. Unless it looks up as of its event's time, it sees the
+      newest rows, which may change at each `await`. So the filter's output is always checkpointed,
+      whatever `deterministic` says.
+    - A call that blocks is reported in the log. In a worker process, `event_seconds` bounds the
+      time between two awaits; in a thread, nothing interrupts such a call.
+    - A call that ignores its cancellation is left behind, and no longer counts against
+      `concurrency`.
+    - The loop runs only while calls are under way, so background tasks pause while no events come.
+    - Each async filter has a thread and three file descriptors at each place.
+    - A batch from `publish_once`, a log, a `flat_map`, another async filter or a partitioner is
+      finished as a whole. Its output is emitted together, and a filter with saved state completes
+      the batch before it moves.
+    - In Spark jobs, a stateless filter's client stays open until Spark's worker ends.
+
+    Clients and state:
+
+    - `__aenter__` runs once at each place, before the first call, on the loop of the calls.
+      `__aexit__` runs when the filter moves, is upgraded or closes. If `__aenter__` fails all its
+      attempts, the events at hand become dead letters, and the next events try again.
+    - A function, a class with `async def __call__`, or an instance of it that has `__aenter__`, has
+      one instance at each place. Nothing of it is saved, so a cache starts afresh at a new place.
+    - Another object with `async def __call__` has an instance for each supplier, and is saved. So
+      is a `FIFOFilter` with `async def enqueue`, except for the attributes that `__aenter__` sets.
+    - A `FIFOFilter` calls `self.forward(...)` and `super().enqueue(event)` without `await`. Its
+      `on_start`, `on_end` and `on_idle` may be async too. Its `__aenter__` runs on a separate
+      instance, and all instances get the attributes that it sets. Calls begin in the order of the
+      events and interleave at each `await`; `concurrency=1` prevents that.
+    - A filter with saved state begins calls for up to 0.5 s, and then lets all of them end, so that
+      a snapshot is consistent. If its attributes are only a client or a cache, declare
+      `stateless = True`: calls then run up to 16 times `concurrency` events ahead of the slowest,
+      and the filter may run on several brokers.
+
+    With saved state, a checkpoint or a move waits for the calls under way, with their retries.
+    Without saved state, a checkpoint does not wait, and a move waits at most for `timeout` or 20 s;
+    the new place repeats the calls whose output was not emitted. A recovery repeats the calls since
+    the last checkpoint.
+
     Raises InvalidArgument.
     """
 

@@ -70,6 +70,49 @@ class FIFOFilter(Erased[T_contra]):
 
     A subclass may use the names of these four hooks, and `forward`, `parameters`, `stateless` and
     `deterministic`, for its own purposes.
+
+    A method counts as a hook if it is a plain `def` with one argument. If the filter's own code
+    also calls the method, the argument must be named as it is in this class. A recoverable filter
+    is pickled before and after its hooks, and pauses for a checkpoint if they change its state, so
+    keep the state small. After a recovery, no hook runs until a newly published event arrives.
+
+    Committed output:
+
+    - Shared filters, windows, patterns, joins and filters with `on_idle` commit their output, as
+      those with `deterministic = False` do.
+    - A commit costs a snapshot and a round trip to the directory, and covers up to 0.2 s of output.
+      With a data directory, a slow stream is committed about six times a second; an event after a
+      quiet spell and an acknowledged flush do not wait. A snapshot of over 5 ms delays output by
+      about six times its duration, up to 4 s; a `StateDict` keeps snapshots short.
+
+    Checkpoints:
+
+    - A filter with an unpicklable attribute that neither `__init__` nor `on_start` has made loses
+      its state in a move or a recovery. Globals, closure variables and class attributes may start
+      afresh: `derive` and `upgrade` log a warning that names those which the code evidently
+      changes.
+    - A checkpoint stores values and the names of classes, so it opens after an upgrade of the
+      filter, activebroker or Python. Lambdas, closures and classes created at run time are stored
+      as bytecode, which ties the state to one minor version of Python. Upgrade such a filter before
+      you change Python.
+    - A filter whose checkpoint cannot be read never starts empty. A kept filter in a fabric with a
+      data directory waits, and `status` shows the reason. Any other filter ends with the error.
+
+    Imports:
+
+    - An `import` statement inside a function ships the source of your module, and of your modules
+      that it imports. That source runs where the filter runs, so it may load a model or use a
+      package that the deriving process lacks. Filters may have different modules of one name, and
+      an edited module makes a new version of the filter. Data files, packages with compiled
+      modules, and modules named only in `importlib.import_module` are not shipped.
+    - A place refuses the filter if it lacks a package that the function, `enqueue`, `__call__`,
+      `__init__` or `on_start` imports before any branch or call.
+    - Before a move, or a recovery at another place, that place is also refused if the filter's or
+      model's constructor raises, or if any other import in the code fails. A move accepts a missing
+      module if the present place lacks it too.
+    - Imports are not checked in code that uses `sys.path`, nor for Spark jobs, and `on_start` is
+      not tried. If no place has all imports, a recovery accepts one at which the constructor works.
+      A recovery waits 10 s for the check, and then continues without it.
     """
 
     # No declared type, so that type checkers infer that of a subclass for `derive`.

@@ -69,6 +69,42 @@ class KeyedFilter(FIFOFilter[T_contra]):
     Keys are compared as Python compares them, which matters for a local timestamp. In the hour that
     repeats when daylight saving ends, the two 02:15 are one key, and equal no time of another zone.
     Let a `key` method return UTC. Windows and `IntervalJoin` compare instants.
+
+    Rare cases:
+
+    - If a second supplier opens and the class does not set `shared`, the deriving process logs a
+      warning; set `shared = False` to confirm that you want separate instances.
+    - A key's field is a scalar, and may be None or NaN. An event is a dead letter if its key or
+      time is missing, invalid or out of range.
+    - Timers run before the expiries of the same time. `on_timer` gets `at` in the form that you
+      gave, and may set timers only for later times.
+    - If `enqueue` or a hook raises, the events that it forwarded during that call are discarded.
+    - An aligned keyed filter without a `Watermark` has an idle timeout of 2 s, after which it gets
+      the waiting events, but runs no timer early. An aligned keyed filter keeps the order of each
+      supplier and of each key, but may regroup a backlog into larger batches.
+    - A step downstream gets the watermark of a keyed filter at one place that has a `lateness`, and
+      only selects events.
+    - The predicate is TRUE with a `ttl`, which each event of a key renews; with `on_late`, or
+      `on_start` or `on_end` together with a watermark; with a key method or an untyped channel; and
+      with a watermark on several brokers, unless the filter is aligned.
+
+    Each stream has a cache of about 128 MiB, or 200,000 small keys. The cache of any other kind of
+    state has 1 GiB, or an eighth of the machine's or the container's memory if that is less. In a
+    worker with a memory limit, each cache is an eighth of that limit. A state of up to 1 MiB may be
+    checkpointed whole. A key stays in memory, is part of each checkpoint, and counts against the
+    default `max_keys`, in these cases:
+
+    - Its state refers to a mutable or large object that something else refers to. Use the global or
+      class attribute directly, and do not assign it to `self`.
+    - Its state has a lambda, a lock, or an object with its own `__getstate__` or `__reduce__`.
+    - Its class defines `snapshot`, `__slots__` or `__del__`.
+    - The key is a `frozenset`, or an object of your own class. Use strings, numbers, timestamps, or
+      tuples of these.
+
+    All keys stay in memory on Spark, and possibly at a place that takes no checkpoints, such as
+    `"supplier"`. If the temporary file cannot be written, the store stays in memory, with a
+    warning. If it cannot be read, for an event or for a checkpoint, the filter stops, and its last
+    checkpoint stays.
     """
 
     key: Any = None

@@ -57,6 +57,19 @@ class Shared(Generic[V]):
     - "lease": one replica runs at a time, and sees all updates so far. It can therefore test the
       value and then update it atomically.
 
+    Each update counts once, reads never go backwards, and replicas converge. With "lease", a
+    replica that hangs blocks the others until it is declared dead.
+
+    - Output is emitted when the directory has the updates that were made up to then, so the value
+      includes the updates of every result that a consumer has got. `flush(acknowledged=True)` waits
+      for the updates too. A supplier that loses the fabric sends its last output without waiting,
+      and reports a gap `state_lost` when it rejoins.
+    - Objects belong to one derived channel, and outlive the fabric only with a data directory. Keep
+      them small: they live in the directory's memory, and every replica gets every update.
+    - An update that `merge` rejects becomes a dead letter. An update that cannot be pickled stops
+      the filter.
+    - Filters with shared objects do not run on DataFrames or as Spark jobs.
+
     Raises InvalidFilter for an unknown consistency or a missing `merge`.
     """
 

@@ -34,6 +34,23 @@ class StateDict(MutableMapping[K, V]):
 
     In a keyed filter it is an ordinary value: the state of a changed key is written whole.
 
+    From its first checkpoint with over 256 entries on, the dict has a cache and a store, as a
+    `KeyedFilter` has:
+
+    - While an attribute, a global or another entry refers to a mutable part of a value, its entry
+      stays in memory and is part of every checkpoint. So do not let all values refer to one mutable
+      object.
+    - An entry also stays in memory if its key or value is one that keeps a key of a keyed filter
+      there.
+    - A move copies the state while the filter still runs, within the move's `timeout`.
+    - An upgrade reads all entries only if the dict fits the cache, or if a class of its keys or
+      values has changed its fields, its slots or the values of its members, is gone, or has its own
+      pickling. `repr`, `copy`, `pickle` and `==` hold all entries in memory.
+    - Every broker with a copy of the directory stores the state; without a data directory, beyond
+      32 MiB in a temporary file.
+    - In a worker with a memory limit, what the dict gains between two checkpoints has to fit, or
+      the filter gets `LimitExceeded`.
+
     >>> seen = StateDict({"IBM": 1})
     >>> seen["SAP"] = seen.get("SAP", 0) + 1
     >>> seen

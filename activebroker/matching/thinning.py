@@ -12,6 +12,24 @@ then need no special case, and one row serves several time fields. Only rows tha
 filters between may stand for others. A source chooses them from raw values, and parses the whole
 block if one of them is bad (`records/pacing.py`). Cost: such a row has all fields of its hop, a
 filter whose code decides gets all events, and no statistics skip a block.
+
+What each step upstream of a filter with a watermark receives or reads:
+
+- A relay or an exact filter: The selected events, and those that advance the watermark.
+- An exact transform of typed events that copies the time and cannot fail (integer arithmetic can
+  overflow): The same, unless an exact filter lies between it and the filter with the watermark.
+- Any other filter, or one downstream of a log: All that its own predicate selects. `why` in its
+  channel's status gives the reason.
+- A source of JSON or CSV, such as a file or Kafka: All records. Of an unwanted one it parses only
+  the time and the fields of the predicates, so other faults in it are not reported.
+- A source of Parquet or text logs: All records, and it parses them.
+- A log: All events, which it also reads back in full. It sends as a supplier does.
+
+A new filter with a watermark begins after the thinned events that are on their way. An upgrade
+takes effect after them, and keeps the watermark. For the filter of a member with a row right, the
+hops before the last carry all rows that the right allows. A hop serves up to 16 combinations of
+time field, lateness and filters between; with more, it carries all events. In a join, a parent
+sends all its events if it is a log, or a filter that may forward several events for one input.
 """
 
 from __future__ import annotations

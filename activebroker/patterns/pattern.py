@@ -65,6 +65,16 @@ class Pattern(Operator):
     `max_keys`
         The keys with partial matches. The event that would add one more is a dead letter. The
         default counts only the keys that cannot leave memory.
+
+    A match has no field for a key that is a path: read it from a step. Matches come in the order of
+    `ended_at`. With several parents, `key` and `time` may be dicts by the parent's name. An event
+    for which a condition raises becomes a dead letter, and the pattern continues as if it had not
+    been published.
+
+    Suppliers send the events that can satisfy some condition, including those of negations and
+    `until`. A `max_keys` that you set counts all keys, and the error is TooManyKeys. A key stays in
+    memory if it is a NaN, a plain enum or an object of your own class, or if one of its events has
+    its own pickling.
     """
 
     __divides_state__ = True

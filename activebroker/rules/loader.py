@@ -99,6 +99,31 @@ def load_rules(
     What cannot be loaded, or could not be shipped to a broker, is left out and reported in the
     result's `failures`, with a FilterWarning.
 
+    `importlib.import_module` does not see `path`, and `import *` weakens predicates.
+
+    With `log_type_field`, in which dots name a nested field:
+
+    - The log types become the first condition of the rule's predicate, even if its own code cannot
+      be analysed. An event without the field goes to every rule.
+    - `RuleID`, `DisplayName` and `Severity` become the match's `id`, `title` and `level`. Other
+      keys, including `Enabled` and `Threshold`, are ignored. Log types do not apply to filter
+      classes.
+    - A rule can call `event.deep_get("userIdentity", "type", default="")`, which gives the default
+      for a missing or null value. The index cannot decide such a test, so the function runs for
+      every event that reaches it. Keys are case-sensitive, and Panther's other methods, such as
+      `udm` and `deep_walk`, are missing.
+    - Without the option, the YAML files are not read, and only the commands provide `deep_get`.
+
+    The globals that rule functions change, such as a set of known hosts, are checkpointed and move
+    with the rules. Each process has its own, so run such rules at one broker. They start afresh in
+    an upgrade.
+
+    Each `load_rules` in one process makes new modules, so `Channel.upgrade` takes a second load of
+    the same files for a change: it returns True, and the modules' globals start afresh. Load again
+    only when a file has changed, or use the command. An upgrade sends the changed rules, and only
+    references to the others. The whole set still goes to data directories, and the broker builds
+    its index again.
+
     Raises InvalidFilter if `folder` or a root is no folder, a file of `find` cannot be used, or
     there is no rule at all; with `strict`, also in place of the warning.
     """

@@ -8,6 +8,8 @@ same code as in a fabric, so what `derive` would refuse is refused here too.
 [2, 3]
 
 The marker PYTEST_DONT_REWRITE lets `pytest_plugins` name this module after it was imported.
+
+There is one replica of each `Shared` object, and a sequential update is visible at the next event.
 """
 
 from contextlib import suppress

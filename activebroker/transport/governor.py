@@ -3,6 +3,10 @@
 ZeroMQ does not show its queues, and TCP's statistics differ by system. Cost: a failed trial slows a
 link for a few seconds, at intervals that double up to 10 minutes. A node compresses in its own
 thread, for each peer anew; after 0.5 s in one turn it sends the rest plain, to keep its heartbeats.
+
+By default, a connection tries without compression from 5 MB/s of compressed bytes on, or from
+0.5 MB/s if compressing takes 40 % of its process's time. So a fast link with little traffic stays
+compressed. With `compression=True`, a process uses TCP also within its machine.
 """
 
 from __future__ import annotations

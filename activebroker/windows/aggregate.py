@@ -110,6 +110,148 @@ class Aggregate(Operator):
         False if a function of yours reads a clock or draws random numbers.
 
     `Channel.upgrade` may add aggregates, which are None in the windows that are open by then.
+
+    The results form one stream, whose supplier is "Aggregate". On a `Json` channel they have `Json`
+    fields, and on an `object` channel they are namespaces. On both, ISO 8601 times become seconds
+    since 1970, cut off at microseconds. A field named `get`, `keys`, `values` or `items` hides that
+    method of a result; `w | {}` always gives a dict.
+
+    Fields, also of patterns and joins:
+
+    - If a record has a field whose name contains the dots of a path, that field takes precedence:
+      `"id.orig_h"` reads `{"id.orig_h": …}` before `{"id": {"orig_h": …}}`. With a type that `run`
+      has inferred, the nested field is read if the dotted one is null.
+    - `derive` raises UnknownField for a field that the type lacks. An event without its time is a
+      dead letter. A missing key, aggregated field or field of an aggregate's predicate counts as
+      None.
+    - If all events lack a field, `errors` reports it once: after 1,000 events, at the end of the
+      stream, or, if the field is the key, with the first result. The events that a window's
+      `where=` rejects stay upstream, so its fields are not checked.
+    - Without `time_unit`, a `timedelta` counts as seconds. An event with a time of 10¹¹ or more,
+      which is too large for seconds since 1970, is then a dead letter that names the option. Times
+      that look wrong for their unit cause a warning, and are processed unchanged.
+    - Float times and those of `Json` are exact to the microsecond: 0.7 and 0.8 are exactly 0.1
+      apart. For finer times, declare an `int` field. `start` and `end` have the type and time zone
+      of the time field.
+
+    A function as the `key`:
+
+    - Its return annotation gives the type of the results' field `key`, as in `-> date` or
+      `-> tuple[str, int]`. Without one, the field is `Json`: the function returns a string, a
+      number, a boolean, None, or a tuple of these, which the results have as a list.
+    - If the function raises, or returns another type, the event is a dead letter.
+    - The function may be called more than once for an event, and in several processes. It must
+      return the same key each time, and must not change the content. Unlike a field, it costs a
+      Python call for each event.
+    - The function may read a table, and an event keeps the key that it got. On several brokers that
+      needs `partial=True`; otherwise look the key up in a `map` first.
+    - `upgrade` may replace the function, with a `FilterWarning`, but may not exchange it for a
+      field. Open windows keep their old keys.
+    - On a DataFrame, a key without an annotation is a string column. A streaming query needs
+      `buckets=` to use several tasks.
+
+    Values are treated as in Spark SQL:
+
+    - Aggregates skip None, except `First` and `Last`. Events whose key is None form a group of
+      their own.
+    - Without a value, a count is 0, `Collect` an empty list, and any other aggregate None.
+    - NaN equals itself, and is greater than any other float.
+    - A sum that is too large for its type is None, and is reported in `errors`.
+    - Float sums do not depend on how events are batched. Other sums are exact.
+    - Where values have no declared type, as in `Json`, an event whose value is no number is a dead
+      letter of a window with `Sum` or `Mean`. `Min`, `Max` and `Top` take strings too, but skip
+      them in a window that also has numbers. `errors` then names the window, and the events count
+      for its other aggregates. `Top` ranks ISO 8601 strings as times. If strings all look like
+      numbers, `errors` says so, since `'9.5'` is greater than `'57.0'`.
+
+    An event behind its supplier's watermark:
+
+    - In tumbling and hopping windows, it counts in those that end after the watermark. If it has
+      counted in some and missed others, its letter cannot be replayed.
+    - It always counts in a `Global` window, and never in a `Sliding` one.
+    - It joins its key's open session, unless it is more than `gap` before the start. Without one,
+      it opens a session if it is at most `gap` behind; this may overlap a closed one. If it moves
+      the start that an early result may have had, `errors` reports that result as outdated.
+    - `First`, `Last`, `Collect` and `Top` order such an event by its time, and the next early
+      result includes it. A `Fold` gets it after the events that the watermark had passed; for
+      strict time order, use `lateness` with `late="event"`. A replayed dead letter, or an event of
+      a supplier that was idle, counts if its window is open by the filter's watermark.
+
+    Early results:
+
+    - An early result has the events before its multiple of `emit_every`, and comes when the
+      watermark has passed that time. `Channel.state` reads a total without waiting. At the end of
+      the stream, the next multiple has its results before the final ones.
+    - An `Aggregate` downstream takes only the final results, also downstream of a map of the same
+      program that keeps `final`. Downstream of hopping windows or sessions it needs `time="end"`,
+      and their size or gap as `lateness`. Other filters get all results, so a leaderboard over
+      running totals is a `shared` filter that keeps a dict.
+    - `Global()` without `emit_every`, and any `Aggregate` downstream of running totals, has no
+      result before its channel closes. It logs that after 30 s of events. With `emit_every` or
+      `idle_timeout`, `derive` issues a `FilterWarning`; with both, it refuses the window.
+    - An event costs a step for each of its hopping windows. After a `Fold` raises, its steps for
+      nearby events may be repeated on copies.
+    - With `partial=True`, suppliers send their parts at each interval, which must divide the size
+      and the hop. Sessions, `months=` and `zone=` are refused.
+
+    Upgrades:
+
+    - An added aggregate appends a field with the default None, which is a new version of the type.
+      With `partial=True`, a window counts as open once a supplier has aggregated one of its events.
+      The aggregate is also None in a window with an event that was sent without its field, and
+      waited for the watermark.
+    - Running subscriptions and filters keep the fields that they had. A log stores the new field,
+      and gives None for earlier results. JSON sinks write it. A Parquet sink adds a column, which
+      is null in earlier rows; rolled files stay as they are. A CSV sink keeps its header, so each
+      result with a value in the field is a dead letter of the sink. Close the sink, and add one
+      with another file.
+    - Reordered aggregates keep their states, and the fields keep their order.
+    - Removing an added aggregate drops its state, and a reader that has the field gets None.
+      Removing an aggregate of the first version is refused, since that field has no default. On an
+      `object` channel without `partial`, it drops the state.
+    - Giving a name another function, field or option is refused: use a new name. New code of a
+      `Fold` continues with the fold's accumulators. If these no longer fit the code, use a new
+      name.
+    - Another `emit_every` takes effect with the next event, and another `late` at the watermark.
+      With a `Collect`, times before the change remain late.
+    - Another window, key or time, or adding or removing `emit_every`, is refused.
+    - After a restart, `derive` finds a kept channel that has a `name` with the definition before or
+      after an upgrade. Without a name, derive the first definition and repeat the `upgrade`.
+
+    Large state:
+
+    - The cache holds about 3 million windows with numeric aggregates by default; the others take
+      longer to update and to close. `upgrade` can raise `max_open`.
+    - A window is written and read whole. The cache takes at least 8,000 windows however large they
+      are, or 4,000 hopping ones.
+    - A key's windows stay in memory, and are part of every checkpoint, if the key is an object of
+      your own class other than an enum. So they do if an accumulator has a lambda, a lock, an
+      object with its own pickling, or a mutable object of a class that something else refers to.
+    - The results of all windows that close at one watermark are in memory together, as columns,
+      until they are sent.
+    - A change reads all stored windows if the watermark is reset, if an upgrade changes a class
+      whose objects they hold, or if it or an earlier one has changed `late` for a `Collect`.
+
+    With `partial=True`, a supplier sends a row for each key and pane: the time between two window
+    bounds, or a session's `gap`. The results are the same, except for the rounding of float sums,
+    the order among windows with one end, and ties in `Top` between events of one time that came out
+    of order. A session's result may come up to one `gap` later.
+
+    - A small device with `run_filters=True` aggregates tumbling and hopping windows of `Count`,
+      `Sum`, `Min`, `Max` and `Mean`.
+    - `state` shows the panes that have been merged.
+    - On an untyped channel, the merging runs at one broker, not on several.
+    - `derive` makes two channels. The channel that it returns merges, and its `parent` aggregates
+      at the suppliers. `close`, `upgrade` and `errors` cover both channels; `move` moves only the
+      merging filter.
+    - `where` is evaluated in the filter at the suppliers, which needs the times of all events. So a
+      late event is a dead letter even if `where` excludes it.
+    - A supplier sends a row for each event of a session that is behind its watermark. If the event
+      is late, that row is the dead letter.
+    - If the parent has a source, or with `since=`, the suppliers' filter runs beside the source or
+      log instead, with checkpoints. In a divided pipeline, it runs beside each reader.
+    - With several parents, and in `run_filter`, the option has no effect. In a batch on Spark, it
+      only divides a window without a key.
     """
 
     __divides_state__ = True

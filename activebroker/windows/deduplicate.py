@@ -103,6 +103,15 @@ class Deduplicate(Operator):
 
     An event is always forwarded if its key, or any part of a compound key, is None or missing.
     `max_open` bounds the unexpired keys. Its default counts only those that have to stay in memory.
+
+    Without `time`, a key is remembered for twice `within`, and beyond that among the latest 50,000,
+    as far as `max_open` allows. An event out of order whose key may be forgotten is forwarded with
+    the gap `key_forgotten`. A tombstone is forwarded, and the key's next event is a first one.
+
+    With `time`, a key is remembered for twice `within`; with `late="event"`, for `within`. Events
+    get new headers, and a tombstone is a dead letter.
+
+    An upgrade may change `within`, which takes effect with the next event.
     """
 
     __counts_all__ = False  # `max_open` was given, with the value of its default

@@ -151,6 +151,9 @@ class CountDistinct(Function):
 
     With `exact=False` it keeps 4 KB at most, and estimates the number with a standard error of
     1.6%; a few hundred values are counted almost exactly. That needs the extra `sketches`.
+
+    The estimate is by the HyperLogLog of Apache DataSketches, and does not depend on the order of
+    events.
     """
 
     __own_exact__ = True
@@ -291,6 +294,9 @@ class Quantile(Function):
     Of n numbers in order, it estimates the `ceil(q * n)`-th, as SQL's `percentile_disc` does,
     within a relative `error` of 0.001 or more. A window keeps 115 counts for each factor of ten
     between its numbers, at the default error. It needs the extra `sketches`.
+
+    The estimate is by DDSketch. It does not depend on the order of events, and is never outside the
+    least and the greatest value.
     """
 
     field: str

@@ -57,6 +57,19 @@ class IntervalJoin(Operator):
         applies only where they have to stay in memory; a value that you set counts stored ones too.
 
     `lateness` and the other arguments are those of `Aggregate` and `activebroker.Watermark`.
+
+    A pair is emitted when the join gets the later of its two events. Rare cases:
+
+    - If an event is a dead letter because of `max_events`, its earlier partners are not reported as
+      unmatched.
+    - When the join ends, events that still wait for a partner count as unmatched.
+    - An int key matches an equal float, and NaN matches NaN. Keys that can never be equal, such as
+      int and str, are refused. If no type declares them, `channel.errors` reports them after ten
+      events of each side, or at the end.
+    - An upgrade may change `max_events`, but not `between` or `how`. It reads the stored events
+      only if their class has changed or has validators, or if they hold pickled objects. It is
+      refused if the new class cannot hold one of them.
+    - For more than 256 waiting events, the number of keys in `status` may be an estimate.
     """
 
     __pairs_keys__ = True  # see `UnequalKeys`

@@ -74,6 +74,17 @@ class Tumbling(_Window):
 
     In place of a size, `months` gives months of the calendar, counted from January 1970: 3 for
     quarters, and 12 for years.
+
+    With `months` and `offset=timedelta(days=14)`, a month starts on the 15th. With a `zone`:
+
+    - If the clock skips a window's start or end, that bound is where the clock jumps. Of hopping
+      windows that would start together, only the last exists.
+    - If the clock shows a window's start twice, windows of up to an hour start both times, and
+      longer ones start the first time.
+    - Numeric times count from 1970 in UTC. With a `zone`, a timestamp field without one is refused,
+      since it may hold either UTC or local time; on a `Json` channel, a time without an offset
+      counts as UTC. Lengths and `offset` must be whole seconds. Each process uses its own time zone
+      database, so keep those at one version.
     """
 
     size: float  # None with `months`
@@ -173,6 +184,10 @@ class Sliding(_Window):
 
     With `bounds="range"` it is SQL's `RANGE BETWEEN size PRECEDING AND CURRENT ROW`: events that
     are exactly `size` before count too, and so do all others of the same time.
+
+    A key keeps the values of its window's events, and with `events=` it is never forgotten. A
+    result costs about the same for a long window as for a short one. Only a `Fold`, and a `Collect`
+    without a `limit`, take a step for each event of the window. `partial=True` is refused.
     """
 
     size: float | None

@@ -98,6 +98,49 @@ class Predicate(Term):
     def parse(text: str) -> Predicate:
         """Read the text form, `str(predicate)`, back.
 
+        Evaluation follows Python: `AND` and `OR` short-circuit, `=`, `!=` and `IN` accept None, and
+        ordering, arithmetic and functions raise on it. An event on which the predicate raises
+        matches, and a subscription logs a warning for the first one. On dicts, `id.orig_h` is a key
+        or else a path.
+
+        Evaluation takes time in proportion to the event. Regular expressions run in RE2. The
+        predicate lets an event through, for the filter to decide, if the expression has
+        look-around, backreferences, atomic groups or possessive repeats; if it applies `\\d`,
+        `\\w`, `\\s`, `\\b` or `IGNORECASE` to a non-ASCII string; or if the value is very expensive
+        to evaluate.
+
+        The functions for searching logs take a value of any type. A number or a boolean counts as
+        its JSON text, a list passes if one of its items does, and null and objects never pass. A
+        pattern or network that is not valid is refused when the text is parsed. These are true if:
+
+        - `glob_any(path, '/tmp/*', '*.s?')`: the whole value matches a glob; wildcards cross line
+          breaks; `\\*`, `\\?` and `\\\\` are escapes.
+        - `iglob_any(user, 'adm*')`: the same, with both sides converted by `str.lower`.
+        - `regex_any(line, '(?i)fail(ed)?')`: a pattern is found; the syntax is RE2's, in which
+          `\\d`, `\\w` and `\\b` are ASCII.
+        - `in_network(ip, '10.0.0.0/8', 'fc00::/7')`: it is an address in one of the networks.
+        - `number_is(port, '<', 1024)`: it is a number, or the text of one, for which the comparison
+          holds.
+        - `text_is(user, 'iequals', owner)`: one value `equals`, `contains`, `startswith` or
+          `endswith` the other; a leading `i` ignores case.
+
+        These give a value:
+
+        - `all_values(content)`: the scalars at any depth, without private attributes:
+          `iglob_any(all_values(content), '*timeout*')` finds a keyword in any field.
+        - `value_at(content, 'user', 'name')`: the value at a path, or null; `has_path` tells a null
+          from a missing key.
+        - `coalesce(src, client.ip)`: the first value that is not null.
+
+        `is_private(ip)`, `is_global(ip)`, `is_loopback(ip)` and the other properties of `ipaddress`
+        raise on a string that is no address. They also let an event through, for the filter to
+        decide, where Python's releases disagree: in `192.0.0.0/24`, `64:ff9b:1::/48`, `2001::/23`,
+        `2002::/16`, `3fff::/20` and, except for `is_private`, `::ffff:0:0/96`. So does
+        `all_values(content)` on a class that has an enum, or a record that is optional or in a
+        list. None of these functions is translated to SQL. `backends.sql.to_sql` writes a `WHERE`
+        clause for DuckDB or Spark, which lets rows through where the database cannot decide as
+        Python would.
+
         Raises: PredicateFormatError, with the column, for anything else.
         """
         from predicate_extract.algebra.text import parse

@@ -1,4 +1,15 @@
-"""Warns of records in a layout that Sigma rules cannot read, by a sample of each file or topic."""
+"""Warns of records in a layout that Sigma rules cannot read, by a sample of each file or topic.
+
+With Sigma rules, `run` samples up to 50 of the first records of each file or topic, for up to 1,000
+of these. It warns at most three times. It checks nothing with `--pipeline none`, or in a channel's
+log. A warning comes in these cases:
+
+- No record has the field that selects a log source, such as `Channel`. Another shipper's layout
+  needs a pipeline of its own; a whole CloudTrail file, with the key `Records`, needs
+  `-o records=Records`.
+- Under built-in pipelines, Sysmon's event 1 has no `Image`, or Security's 4624 no `LogonType`. The
+  fields were nested or renamed to ECS, and need a pipeline with a `field_name_mapping`.
+"""
 
 from __future__ import annotations
 

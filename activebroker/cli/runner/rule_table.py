@@ -1,4 +1,17 @@
-"""The tables with which a run of rules ends."""
+"""The tables with which a run of rules ends.
+
+Both tables go to standard error, also on Ctrl-C, and cover only this run. `--top 0` and `--quiet`
+turn the measurement off. The columns are:
+
+- hits: The matches that name the rule.
+- CPU ms: The CPU time of its calls and checks.
+- calls: The records for which its code ran: a Python rule, or a Sigma correlation.
+- checks: The tests that the index ran for this rule alone, such as a glob whose literal was found.
+
+The index scans each value once for all rules, and that time is charged to no rule. The time of a
+check is estimated from a sample. Rules with equal predicates show the same checks, and of several
+rules that test one IP address, the first pays for parsing it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The target of `run`, `deploy` and `upgrade`: a filter, or a folder of Python and Sigma rules."""
+"""The target of `run`, `deploy` and `upgrade`: a filter, or a folder of Python and Sigma rules.
+
+With Sigma rules or `--log-type-field`, all rules get the records as dicts, unless you give
+`--type`.
+"""
 
 from __future__ import annotations
 

@@ -110,6 +110,81 @@ class Changes:
     several places and whose events all pass one, each with the reason. A dry run of a running
     pipeline has its `placement`: the `steps`, each with `name`, `at`, `why` and the bytes a second
     that it `saves`; and `advice` if other places would save much.
+
+    The result of `apply` is false if nothing changes. A dry run shows each predicate and each state
+    that would be dropped. It checks the places, but loads no code at the brokers. The command's
+    exit code is 0 with and without changes, unless a gap arises: `--json` tells them apart.
+
+    Edits of steps:
+
+    - A step that is removed with all steps downstream ends without `on_end`, and its subscriptions
+      raise Closed.
+    - A step is replaced if it gets another type of events, key, window shape, join interval,
+      pattern steps, order of steps, key groups or URL. To compute everything again, rename the
+      source, the steps with state and the sinks, and apply with `prune`.
+    - A removed step that counted its output, such as a `flat_map` or any step downstream of one,
+      leaves a channel `NAME.removed-N`. That channel forwards all events.
+    - No step can be inserted or removed directly downstream of a channel whose suppliers have
+      offers.
+    - If small devices run a step, a revision that changes more than this step waits until they have
+      handed it back.
+
+    Edits of unions and joins:
+
+    - Another order of a union's parents is no change. If a parent is added, removed or renamed, the
+      step is replaced. To add an input and keep the states, add a source to a channel that it reads
+      already.
+    - The step is also replaced if a step is inserted or removed directly upstream of it. To keep
+      the states, edit a parent's code, or insert the step downstream or further upstream.
+    - If a parent has been closed, an apply opens that parent again, and replaces the step. A union
+      stays if you leave the closed parent out, and two others remain.
+
+    Edits of tables:
+
+    - Other rows in a table's file take effect together with the code, and are rolled back with it.
+      A table of a file is named after its rows, and is deleted when none of the ten revisions has
+      it. With `name=` it is one table, which gets its new rows right after the revision, and keeps
+      them in a rollback.
+    - With other options of its URL, such as a password, the table's source restarts, and a rollback
+      restores the old ones.
+    - With another `max_bytes`, the table keeps its rows. A limit below its size is refused. A table
+      of a file or URL without a name is loaded again.
+    - With a higher `max_bytes`, a table that has stopped restarts first, and stays repaired if the
+      apply then fails. Its readers restart too. With data directories its input has waited, as for
+      a stopped filter; rows that it has missed are a gap.
+    - Another definition, under another name or none, is a new table, and its readers keep their
+      states. Under the same `name=`, a table of a channel is replaced together with its readers;
+      for a file or URL, that is refused.
+
+    Edits of sinks:
+
+    - A sink that is replaced or added again needs `mode="append"` for its earlier file. A rollback
+      to a revision that worked does that itself for each local file that it returns to. A sink that
+      stays continues its output, whatever its `mode`.
+    - A sink with another URL does not inherit the events that wait for a failed sink. If a sink is
+      removed or replaced, its channel gets a gap `sink_ended` with the sink as its `consumer`, and
+      the commands exit with 1, in three cases. First, the sink has failed while events wait for it;
+      it is then discarded. Second, it does not complete its output within `timeout`, or within 2 s
+      if its parent is replaced too; it then keeps trying. Third, events pass its parent before the
+      replacement of the same name starts. To avoid the gap, give the new sink another name: it then
+      starts before the old one ends.
+    - A sink of a local file cannot be changed while its broker is away. Start the broker, or run
+      `activebroker remove SINK`, which exits with 1 if that leaves a gap.
+
+    A function in `migrate` runs in all shards of a divided step. `activebroker pipelines` shows
+    which steps each of the last ten revisions has migrated, with a digest of the function.
+
+    - The function does not run if its step is new, or has had only this code. If the step has got
+      this code without the function, a FilterWarning says that the function does not run.
+    - If the step's last migration in those revisions had the same function, the call is refused, as
+      is a second `rollback` with it. To run it twice, call it from another function.
+    - A rollback warns if it goes back past a migration.
+
+    A trial with `shadow` ends both versions when its time is over, so that open windows are
+    compared too. The process needs the packages of both versions, and the memory for two copies of
+    the states. It holds up no supplier: events that it has no time for are skipped in both
+    versions, and counted. Tables stay as they were at the start. A state at suppliers or in key
+    groups is not copied, and the report says so.
     """
 
     pipeline: str

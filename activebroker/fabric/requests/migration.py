@@ -1,6 +1,34 @@
 """Has the stored keys of filters migrated before their change is requested, and logs the progress.
 
 The change reports all errors, and does whatever is left. So this ends quietly if it is of no use.
+
+`upgrade`, `apply`, `rollback`, `reconfigure` and `reset_watermark` migrate the stored keys while
+the old version still runs. Under full load, the migration takes half of the filter's time or more.
+A key that changes meanwhile is migrated again, so `migrate` and `on_start` may run several times
+for one key. At the switch, the filter pauses to migrate the keys that have changed last and those
+that stay in memory, and to checkpoint the new store. Until then the state needs a second cache, and
+up to three times its room on disk.
+
+Moves, recoveries and most upgrades read no stored key. All keys are migrated in these cases:
+
+- An upgrade has a `migrate`, or the old or new class defines `on_start`.
+- The change shortens a `ttl`, adds one to a filter that has a watermark, changes `time`, or resets
+  the watermark of a filter with a `ttl`.
+- The key is a field with an enum, the constructor gives each instance different values, or the
+  predicate relies on an attribute that differs among the keys.
+- The state has objects of a class that is gone, has other fields, or has its own pickling or slots.
+
+The commands print the progress, and the status has it as each stage's `migration`. This module logs
+it at the level INFO. If the migration fails for any key, the change fails, and the old version
+continues with its state. So it does if the calling process ends before the migration is complete.
+
+The filter pauses while all its keys are migrated in these cases:
+
+- Its state has no store, or it runs at its suppliers or on Spark.
+- It is a rule of `derive_each`, has shared objects, or is code of an invited member.
+- The new version has other `needs`, and so gets another worker.
+- It moves or is recovered after the migration, and before the switch.
+- The change sets a parameter through a property or `__setattr__`.
 """
 
 from __future__ import annotations

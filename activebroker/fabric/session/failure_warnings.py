@@ -1,4 +1,10 @@
-"""Logs the failures of the filters, sinks and sources that this process has asked for."""
+"""Logs the failures of the filters, sinks and sources that this process has asked for.
+
+The log describes the first failure of each exception class and place in the code, up to 20 new
+kinds at a time, and then has counts every 10 seconds to 5 minutes. Closing the fabric logs how many
+dead letters remain. After the process has left, the broker with the directory logs a failure of
+each filter or sink, at most every 5 minutes.
+"""
 
 from __future__ import annotations
 

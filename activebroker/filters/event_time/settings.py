@@ -48,6 +48,67 @@ class Watermark:
         The unit of a numeric time field: "s", "ms", "us" or "ns". A timedelta, and the wall clock,
         are converted to it; a length that is a number is in that unit already. Without it they
         count as seconds, and with a timedelta an event whose time is 10**11 or more is refused.
+
+    Events that the watermark has passed come ordered by time, supplier name and sequence number.
+    Beyond 4 MiB, waiting events spill to a temporary file; on a full disk they stay in memory, with
+    a warning. At `max_waiting`, a timeout of `publish` names the supplier that is behind. The limit
+    does not hold back a log, a filter's only supplier, or the source of the partition that is
+    behind.
+
+    What holds the watermark back, and for how long:
+
+    - An open supplier, including an empty Kafka partition: Until it closes or is idle.
+    - A supplier in `suppliers=`: Until it has opened and closed; if it dies or loses the fabric
+      while closing, until it has reopened and closed.
+    - A supplier outside `suppliers=` that dies, or loses the fabric while closing: 30 s, or the
+      idle timeout if that is shorter.
+    - A supplier with a spool that is away: Until it returns, is idle or is forgotten.
+    - A supplier with a wrong clock: 10 to 30 s.
+    - A supplier whose offer excludes the predicate: Not at all.
+    - A source that is starting, paused or failed, or whose server is down: Until it reads again or
+      is closed, whatever the timeout.
+    - A parent of a join that has had no supplier yet: Until events have waited for 30 s, whatever
+      the timeout; the filter then logs a warning.
+
+    A window downstream of a join does not wait for a parent whose events the join provably never
+    forwards. In the status, `payments/*` stands for the suppliers that a parent or source has yet
+    to open. After 30 s of waiting, a warning appears there and in the logs.
+
+    A supplier is idle if nothing has come from it for `idle_timeout`, and the directory confirms
+    that nothing is on its way. It holds the watermark again from its next event on, which is judged
+    by the filter's watermark. A supplier is not idle while:
+
+    - its source has unread input for it, or came back from an outage less than `idle_timeout` ago;
+    - back-pressure holds its events in its buffer, in a log, in a relay or in a filter upstream;
+    - its process or the fabric does not answer, or it has yet to rejoin within 30 s of the fabric's
+      restart.
+
+    Kafka's server says whether a partition has unread input. Any other source has some while it
+    reports a `lag`, or returns records at once.
+
+    Wrong clocks:
+
+    - Times that are far ahead of the broker's clock and of the other suppliers are set aside, and
+      advance no watermark. The others' results continue after at most 30 s.
+    - Times that are far behind, and do not catch up, are late. The others' results continue after
+      about 10 s.
+    - The supplier counts again as soon as its clock is right, and after 30 s `status` says that the
+      wrong times have stopped. Only a live stream is compared with the broker's clock: one whose
+      times are near the present and advance in real time. So replays and simulations keep their
+      results, as does a backlog that catches up.
+    - The times of history, and those in a keyed filter that is not shared, are not compared with a
+      clock. Without `max_jump`, one that is far ahead lets new keys with a `ttl` expire at once.
+
+    Steps downstream:
+
+    - A step needs no `lateness` for the disorder that a join or pattern causes. Results by one
+      side's time of a join wait out the interval. After a pattern with `within`, `started_at` or a
+      step's time works too.
+    - Duplicates that `Deduplicate` drops advance time downstream only with `late="event"`.
+    - If a map computes the time, or a row right hides results, time downstream advances with the
+      next result instead; a computed time also needs its own `lateness`. Each step has its own
+      `time_unit` and `idle_timeout`. No step waits for a supplier whose wrong clock an earlier step
+      has found.
     """
 
     suppliers: Collection[str] = ()

@@ -38,6 +38,96 @@ class Table(Generic[T_co]):
     program. A key of several fields is a tuple. Changing a row does not change the table.
 
     A lookup raises InvalidFilter for a key that no row could have, such as a number among strings.
+
+    A lookup copies a mutable row, except in an exact transform, so flat, frozen dataclasses are
+    fastest. In asyncio, the program writes `await table.fetch(key)`. A lookup raises in a filter's
+    `__init__`, `restore` and own threads, and in the `key` method of a `KeyedFilter` on several
+    brokers; during an upgrade, also in a model's constructor.
+
+    A filter waits until the table is loaded as far as its log or sources reach, and
+    `activebroker status --all` shows that. A table that has never had a supplier is awaited for
+    30 s, or until `sync()`, and then counts as empty. A table's suppliers hold no watermark
+    downstream of the filter.
+
+    Keys:
+
+    - Keys are strings, numbers of up to 64 bits, bytes, enums, UUIDs or dates. None, NaN and
+      pandas' NA and NaT are never found. The first row decides whether keys are strings or numbers.
+      A lookup of `"42"` among numbers raises InvalidFilter, and a row with such a key, or without
+      one, goes to `table.errors`.
+    - A date, a datetime and a datetime with a zone are different keys. Each equals only the string
+      of its `isoformat()`, in UTC if it has a zone. A lookup raises InvalidFilter if no row has its
+      form, as for a date among datetimes. A string such as `"1/2/2024"` is not recognised as a
+      date, and is just missing.
+
+    If a filter wants only the events whose key is in the table, and tests that with `in` or `get`,
+    the keys go upstream. A filter that wants the other events gets them all.
+
+    - Keys go upstream once the filter has had its first event, and reach a new supplier shortly
+      after it opens. Where there are no keys, `in_table` is true. `activebroker explain CHANNEL`
+      shows their number and size, as does `pushed_keys` in the status.
+    - Up to 8,192 keys travel as 8-byte hashes. More travel as a Bloom filter of 2 to 3 bytes a key,
+      which lets about one in 2,000 other keys through. Deleted keys stay until they are an eighth
+      of the set.
+    - A change takes effect for a supplier's events after that supplier has the new keys, so two
+      suppliers' events may briefly see different rows. An absent supplier delays no other. `sync()`
+      waits until each supplier has the keys or is declared dead. If such a supplier still publishes
+      with outdated keys, its return brings a gap `table_changed`.
+    - With 1,024 key updates pending, a supplier sends its events without testing their keys until
+      half of these are settled.
+    - An invited member's suppliers get keys only if the member may subscribe to all rows of the
+      table. Otherwise they send all events that the other conditions select.
+    - A key of the wrong type is sent, so that the filter reports it, unless another condition rules
+      its event out.
+
+    Keys select nothing in these cases:
+
+    - The table has `time=`, dates as keys, or over 2,000,000 stored rows.
+    - The filter is async, or has a watermark, several parents or several brokers. Derive the lookup
+      first, and the filter from its channel.
+    - The lookup is in or after a `try`, in a loop over a list field, or by an enum, UUID or date.
+    - The hop is upstream of the filter's parent, or the events are a numbered batch.
+
+    With `time=`:
+
+    - Of rows with the same key and time, the last to arrive counts.
+    - Call `as_of` outside the filter. `derive` refuses a filter whose event type lacks the field.
+    - Times are datetimes, dates, ISO 8601 strings, or numbers in `time_unit`, by default seconds. A
+      lookup raises if the table's and the event's times look like dates in different units.
+      `derive` refuses to compare declared datetimes with and without a zone; elsewhere, a time
+      without a zone is in UTC.
+    - An event waits until all the table's suppliers have passed its time, or the table is read to
+      its present end. A supplier passes no time once one of its rows was out of order, or dated
+      over 1 s after its publication. Events then always wait for the present end. They can still
+      miss a supplier's first rows out of order, which are late; `sync()` prevents that.
+    - A row is late if the filter has already looked up any key as of that row's time or later. It
+      counts for later events, and the filter reports a `LateEvent` in its `errors` with its next
+      event. Lookups before a move or recovery do not count.
+    - A tombstone without a time takes effect just after the table's newest row, and deletes only
+      rows that arrived before it. If some rows are dated in the future, so is the deletion: give
+      deletions their own time, with `deleted=`.
+    - `on_end`, `map_batches`, a `key` method, and the functions of windows and patterns have no
+      current event: write `table.get(key, at=time)`. In a timer, the current event is the one that
+      has advanced the watermark, if there is one. `at=` does not make an event wait: only the field
+      of `time=` or `as_of` does.
+
+    Memory:
+
+    - Beyond the cache, about 2.4 million small rows by default, the older rows are in a temporary
+      file, at the table's broker (its keeper) and at each copy. If the file cannot be read, the
+      filter stops.
+    - The keeper and each copy have 14 bytes in memory for each stored row, and the changes since
+      the oldest checkpoint of a reader, for example of one that has stopped.
+    - The program that has read a file or frame has all its rows in memory. So do Spark and the
+      workers of invited members, as stored. The keeper's broker has all keys of a member's table
+      with a right.
+    - Each process or worker has one copy for all its filters. The keeper's cache decides whether a
+      table is large, so a reader's memory limit has to allow for any smaller table; else the reader
+      stops with LimitExceeded.
+
+    On Spark, `apply` and `udf` broadcast the rows that the table has at that call, also for a
+    streaming query. `run` joins a large one. At `"spark"`, a reader runs in one task's broker, or
+    each job carries the whole table.
     """
 
     _original: Self  # of which `as_of` has made it

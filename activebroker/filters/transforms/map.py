@@ -34,6 +34,67 @@ class Map(Transform):
 
     `stateless`, `deterministic`, `on_error` and `needs` are as the attributes of a `FIFOFilter`,
     and `pure` is as its `__pure__`.
+
+    `False`, `0` and `{}` are results like any other. Results are encoded after a whole batch, so do
+    not change an object that you have already returned. A generator may set the fields of a dict or
+    record and yield it again, since each item is copied. The copy is shallow, so nested values must
+    not change.
+
+    The first rule that applies gives the output type; for `FlatMap`, that of one item:
+
+    - `output=Item` gives `Item`, and a dict with its fields is converted.
+    - The annotations `Item`, `Item | None`, and for `FlatMap` `list[Item]` or `Iterator[Item]` give
+      `Item`. A union of classes gives their common base class. `dict` gives `Json`. `int`, `str` or
+      another class without declared fields gives `object`. An annotation that cannot be resolved
+      raises InvalidFilter.
+    - `return Item(...)` gives `Item`. `return order` and `return dataclasses.replace(order, ...)`
+      give the parent's type.
+    - `return order.customer` gives the class of that field, or `object` for a scalar.
+      `return window.top[:2]` gives the class of those rows.
+    - A number or string literal, an f-string, a tuple, arithmetic, `Decimal(...)` or
+      `datetime(...)` gives `object`, which HTTP clients and Spark cannot read. Spark's `apply`
+      needs a class with fields.
+    - A dict, and anything else, gives `Json`.
+
+    A result of type `Json` may be any JSON value. A sink with columns writes one that is no dict to
+    the column `value`. Other values are converted, at any depth:
+
+    - A tuple or a numpy array becomes a list, and a numpy scalar becomes Python's.
+    - A datetime, date or time becomes an ISO 8601 string, with `Z` for UTC. A timedelta becomes its
+      seconds.
+    - NaN within a dict or list becomes None.
+    - A Decimal becomes a number. Its JSON text has all digits, and Python reads it as the nearest
+      float.
+    - A result of a window, join or pattern, or an instance of an event class, becomes a dict.
+    - An enum member becomes its value, and a UUID or an IP address becomes a string.
+
+    If one item does not fit the output type, the event is a dead letter, and none of its items is
+    forwarded. So it is if `FlatMap` gets a string, a dict, a data frame or one record instead of a
+    list; or a set, whose order a recovery could not repeat. `derive` issues a FilterWarning for a
+    function that plainly returns a new content.
+
+    With `pure`, which in an `async def` also needs `deterministic=True`, conditions pass a field
+    that each result evidently copies:
+
+    - They pass `Grid(level=s.level)`, `replace(s, values=…)`, `{"level": row["level"]}`,
+      `row | {…}` and `row["values"] = …`. The field is a string, a number or a boolean; between
+      classes also an enum or a time.
+    - They do not pass lists, arrays, nested fields or computed values; a result that a helper
+      builds; or a class with validators or `__post_init__`. They pass no field if a dict or a
+      mutable object is given to other code as a whole.
+    - The results of a pure `flat_map` share the offset of their event. A log, join, webhook or
+      filter on several brokers needs an offset for each, so it is refused downstream of such a
+      step. In a pipeline it is allowed, and conditions then stop at the `flat_map`.
+
+    In an upgrade, a function that plainly returns a boolean becomes a condition, unless the map
+    returned booleans too. To change the options, give a `Map`. The state of a callable object moves
+    and is checkpointed.
+
+    On several brokers and in a streaming query, the function must keep no state. It may fill its
+    own lists and dicts, and set keys of its content. If it changes a nested collection or an
+    attribute, or calls a library, the analysis assumes state: give `stateless=True`. In a streaming
+    query of `spark.run`, any change needs that option to use all tasks. A map has one parent, and
+    cannot be a rule of `derive_each`.
     """
 
     _many: ClassVar[bool] = False

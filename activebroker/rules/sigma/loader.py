@@ -25,7 +25,72 @@ _QUIET = 3.0  # seconds between reports of progress
 
 
 class SigmaRules(dict[str, Any]):
-    """Rules by name, for `derive_each`. `skipped` has the reason for each that was left out."""
+    """Rules by name, for `derive_each`. `skipped` has the reason for each that was left out.
+
+    Wildcards cross line breaks. `null` matches a null or missing field; a test for any other value
+    is false there, so its `not` or `neq` is true. Regular expressions are RE2's: a rule with a
+    look-around or a back-reference is skipped. Time modifiers read ISO 8601. `wide` and the `utf16`
+    modifiers need ASCII values, and `fieldref` cannot be `cased`. `gt` and the other comparisons
+    read only decimal numbers from events.
+
+    A rule's values match as written, also without quotes: `0010` is not octal. Without a modifier,
+    an unquoted `0x10` also matches 16, `1.50` matches 1.5, and `No` matches false. In a pipeline's
+    file, quote such values.
+
+    `rules[name].parsed` is a detection's predicate. It may use `found_at(x, 'a', 'b')`, a path
+    through lists in which `*` is any key; `json_text(x)`; and `time_part(x, 'hour')`.
+
+    Matches differ from those of pySigma's SQLite backend, set to `collate_nocase`, in these cases:
+
+    - Values are case-insensitive strings. So `ä` matches "Ä", and `true` matches "True" but not 1.
+      `3` matches neither "03" nor 3.0.
+    - `exists: true` matches null. `gt: 3` does not match "many".
+    - `cidr` reads addresses. `10.0.0.0/8` matches "::ffff:10.0.0.1" but not "10.example.org", and
+      `::1/128` matches "0:0:0:0:0:0:0:1".
+    - Time zones are not converted, so `hour: 9` matches "…T09:00:00+02:00". Weeks follow ISO 8601,
+      so `week: 1` matches 1 January 2025.
+    - A value matches any item of a list. A keyword is searched in each value alone.
+
+    Correlations follow the specification 2.1.0. `group-by`, `aliases` and chains work with all
+    types, and the `field` of `value_count` may be a list. In `temporal_ordered`, each rule needs an
+    event of its own. Ranges, `eq`, `neq`, `value_percentile`, `value_median` and conditions such as
+    `a and not b` are skipped; the rules that they refer to still match. Matches are committed
+    before they are emitted. Move a channel away from its suppliers before you upgrade it with its
+    first correlation. Where the specification is open:
+
+    - Windows: One ends at each event and reaches back by `timespan`, both ends included. A group's
+      first event is a window by itself, also for `value_avg`.
+    - Repeats: A match uses up the events of its window: a burst of 25 events gives two matches for
+      `gte: 10`.
+    - Equal times: Events count in the order of their arrival.
+    - Equal values: Case matters; `7` equals `"7"`.
+    - A missing `group-by` field: Counts as the value null, which has its own group.
+    - A missing `field`: The event does not count. Nor does one without a number, for a sum or mean.
+    - Chains: An inner match has the time of its window's end, and the fields of the event that
+      completed the window.
+
+    An event that comes out of order is checked against each window that includes it. The order of
+    arrival can change which event completes a window, and how many matches a burst gives. It can
+    also change whether a mean, a sum with negative values, or a chain matches at all.
+
+    The time of a Windows event is its `TimeCreated` (in a flat one also `SystemTime` or
+    `EventTime`), or else `UtcTime`. That of other events is `eventTime`. If these are missing, it
+    is the first of `@timestamp`, `timestamp` and `time`. A time is an ISO 8601 string, a datetime,
+    or an epoch number in s, ms, us or ns. Without a zone, it is in UTC. If an event that would
+    count has no such time, it becomes a dead letter of the correlation. The other rules still match
+    the event.
+
+    A correlation's state:
+
+    - Each correlation keeps about 50,000 events, however old, and up to 1,000,000 that are near the
+      current event's time. It stores only their group, time and value. When an event comes for a
+      time of which it has evicted events, the process that runs it logs a warning.
+    - Once a group has 1,024 events in one timespan, their times may be rounded by up to 1/256 of
+      the timespan. This does not apply to `value_count` and `temporal`.
+    - The state moves and recovers with the channel. It survives an `upgrade` that changes the
+      threshold, the metadata or the detections' conditions. With another name, `type`, `rules`,
+      `group-by`, `aliases`, `field` or `timespan`, the correlation starts empty.
+    """
 
     skipped: dict[str, str]
 
@@ -51,6 +116,57 @@ def load_sigma(
 
     What cannot be read or mapped is left out and reported in the result's `skipped`, with a
     FilterWarning.
+
+    Files and names:
+
+    - All `.yml` and `.yaml` files below the folder are read, in UTF-8 or, with a byte order mark,
+      UTF-16. Hidden files and YAML without any Sigma key are ignored. Rules of every `status` load.
+    - One of several rules in `logons.yml` is named "logons:" and its `name`, else its `id`, else
+      its `title`. A name that is taken gets `#2`, `#3` and so on.
+    - An invalid id, date, level or tag does not stop a rule. Rules that share an id all load, but a
+      correlation cannot refer to that id.
+    - A Sigma filter anywhere in the folder narrows the rules that it names, or with `rules: any`
+      all rules of its log source. A file is skipped if its YAML aliases and actions repeat more
+      than 50,000 values, or if a field has more than four encoding modifiers or a second `windash`.
+      A `windash` value may have three flags.
+    - A filter that is broken or applies to no rule is listed in `skipped`, and the rules run
+      without it. If it has a placeholder without values, its rules are skipped.
+
+    The built-in pipelines:
+
+    - "windows-flat" reads NXLog's `im_msvistalog`. "windows-evtx" reads `evtx_dump` with or without
+      `--separate-json-attributes`, including `Event.UserData`; "windows-winlogbeat" includes
+      `winlog.user_data`. "cloudtrail" applies to events with an `eventSource`.
+    - Windows log sources have the channels and event ids of Sigma's taxonomy. So `process_creation`
+      is Sysmon's event 1, and both `registry_add` and `registry_delete` are its event 12, each
+      without the other's `EventType`. `file_access` and `file_rename` have no channel, and are
+      skipped.
+    - For `service: system`, a test of `Channel` that names any other log reads which log event 104
+      has cleared. This needs a nested layout. For `service: security`, `LogonProcessName` may end
+      in the spaces that Windows adds.
+    - NXLog has an `EventType`, `AccountName` and `ProcessID` of its own, which can hide the event's
+      fields of these names. Before version 6, it may omit `Level`. Its `EventTime` is read as UTC
+      if it has no zone.
+    - Of a nested event's header, rules can read `Channel`, `EventID`, `EventRecordID`, `Computer`,
+      `Provider_Name`, `Execution_ProcessID`, `Security_UserID`, `TimeCreated`, `Level` and
+      `Keywords`; other fields need their full path. Winlogbeat writes the last two as words, so
+      rules that expect their numbers do not match.
+    - A CloudTrail file holds many records. Read it with the source option `records=Records`. A test
+      of all of `requestParameters`, `responseElements` or `additionalEventData` searches its
+      compact JSON.
+    - A name with dots is a key with those dots, or else a path through objects and lists. Names are
+      case-sensitive.
+
+    pySigma pipelines run in the order of the list, and before the built-in ones. Your pipeline maps
+    a log source if it gives the rule an `add_condition` that has `rule_conditions` or is a
+    `template`. If it only renames fields, add `"none"` to the list. A pipeline that takes values
+    from a URL, a command or another file is refused.
+
+    Each file is compiled once for its content, its filters, the pipelines and the installed
+    versions. A pipeline object with code of its own is never cached. The cache is JSON in
+    `~/.cache/activebroker/sigma`, or under `$XDG_CACHE_HOME`. `cache=` names another folder, or is
+    `False`. Whoever can write there can change your rules. You can delete it at any time; a load
+    that compiles something deletes the entries that were not read for 30 days.
 
     Raises InvalidFilter if pySigma is missing, a pipeline cannot be used, or there is no Sigma
     rule at all; with `strict`, also in place of the warning.

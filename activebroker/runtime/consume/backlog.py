@@ -33,6 +33,14 @@ class Gap:
     known, `seqs` has the range and `count` its length; otherwise `seqs` is empty, and `count` is
     the number of missed results, or 0 if that is not known either.
     `consumer` names a process if only its subscription is affected. `time` is that of the report.
+
+    A gap is also logged in the processes of the subscriptions, and in that of the channel's owner.
+    The range may include events that have arrived, or that `where` rejects, and its end may be
+    unknown. `channel.gaps()` has that end once the supplier is closed and the length of its stream
+    is known, and drops a `consumer_away` that begins after the stream's last event. A filter that
+    does not map events one to one may give only the `count` of the missed results. A member with a
+    `where` right sees neither suppliers nor ranges. A channel keeps 100 gaps, also in data
+    directories; older ones are merged into wider ones.
     """
 
     count: int

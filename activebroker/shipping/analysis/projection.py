@@ -2,6 +2,64 @@
 
 A filter that may raise is sent all fields, because a dead letter must also serve the filter's next
 version. As a result, most Python filters save bytes only with `fields=`.
+
+What a filter is sent, and whether it takes a list as `fields=`:
+
+- An exact filter or transform that cannot raise on a typed channel is sent what it reads. An
+  `Aggregate` is sent its key, its time, and the fields of `where` and the aggregates; with a
+  `Fold`, a key function or an inexact `where`, all fields. These and `map_batches` take a list.
+- Any other class or function is sent all fields. It takes a list unless it returns or `forward`s
+  its content, or copies it with `replace`. A filter with several parents takes one unless it may
+  forward their events; each parent sends the listed fields that it has.
+- `Pattern`, `IntervalJoin`, `derive_each`, and `First`, `Last` or `Collect` without a field have
+  whole contents in their results. They take no list: `map` to fewer fields first. Nor does a filter
+  on a channel of `object`.
+
+The commands `deploy` and `upgrade` take the list as `--fields id,user.name`.
+
+- The list is checked. It is refused if it is empty, names a field that the type lacks, or omits one
+  that the filter is known to read. That includes its key, its time, and the time of a table lookup.
+- A read that the analysis misses raises `FieldNotSent`, also with `get` or `in` on a dict. Code
+  that takes the content as a whole, such as `repr`, `len`, `==`, `content | {…}` or `json.dumps`,
+  sees only the fields that were sent.
+- Consumers lose no fields. A filter that forwards its events unchanged is also sent what its
+  consumers need, and can see those fields. A plain subscription, a log or a sink downstream of it
+  needs all, so then nothing is saved.
+- Some forwarding filters get whole events in spite of `fields=`: those that may keep state, have
+  effects or change an event, that run on several brokers, or that are inexact with
+  `on_error="stop"`. An inexact class on `Json` counts as changing its events.
+- `fields=` is part of a filter's version. Deriving a named channel again with other fields raises
+  `NameTaken`; `upgrade` changes them. An upgrade without `fields=` keeps `"all"` and drops a list,
+  which belongs to the old code.
+
+The analysis follows local names, helpers, `match`, and the properties and methods of the content's
+class and of the subclasses that exist by then. `if order.user` counts as a test for None, unless
+that class has `__bool__` or `__len__`. Any other use of an object needs all of it: storing it,
+comparing it, reading a computed key, or passing it to code without source. So does a class with
+`__post_init__` or `__getattr__`. Lists travel whole, as do dicts in a typed event.
+
+Over several hops:
+
+- A relay, or a filter that only selects events, asks upstream for the fields that it and its
+  subscribers need. A new subscriber that needs more begins after the narrower events that are on
+  their way.
+- Several subscribers of a channel in one process are sent the union of their fields, once.
+- A path into a list, a union, or a `dict` or `Json` field of a class sends that whole field.
+- A filter that forwards its input gets all fields if it has state, is downstream of a log, or is
+  being changed.
+- Once a process has sent 256 different projections, further ones get all fields. So does one whose
+  paths exceed 4,096 characters.
+
+Events that wait for a watermark keep the fields that they were sent with. If an upgrade needs
+another field:
+
+- For a window's `where`, the earlier `where` decides for those events.
+- For a key function, or the successor of an inexact `where`, the upgrade is refused if the window
+  was derived with `fields=`.
+- In other filters with `fields=`, a waiting event becomes a dead letter if the new code reads a
+  field that it lacks. If the new code forwards it unchanged, a subscription that needs more fields
+  ends with `FieldNotSent`. A log refuses it, reports that, and takes no further events: close the
+  log's channel, and log again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Sigma rules match what pySigma's SQLite backend does, except as `SigmaRules` documents."""
+"""Sigma rules match what pySigma's SQLite backend does, except as `SigmaRules` documents.
+
+To check that 95 % of the Windows rules in a checkout of SigmaHQ load, and to compare each with
+SQLite, run this file with `SIGMA_RULES=../sigma` and `-n 0 -s -k sigmahq`.
+"""
 
 import os
 import re
