@@ -4,11 +4,23 @@ Before a predecessor pauses, its parent begins to retain events for the heirs, a
 that has no place. The predecessor then delivers all its output. Each heir starts from a copy of its
 checkpoint, with the state of its own keys. Heirs of steps that fed each other feed each other, so
 their offsets still fit.
+
+A step that began at one place is divided with its state when a revision gives it several places.
+The same happens when the places outnumber the shards: their number then grows to its next multiple.
+Subscriptions continue, and the code may change in the same revision.
+- The step pauses while each new shard reads the old state. Old sinks complete their files.
+- The number of shards never falls. A `groups=` that is no multiple of it drops the states, and so
+  needs `prune`. A rollback restores the code, and keeps the shards.
+- Dead letters are not divided. Replay or discard them first, or give `prune`; a sink of dead
+  letters continues.
+- A join, a step on key groups, and a step that a channel outside the pipeline reads stay as they
+  are, and `serial` says so. If the revision also inserts or removes a step above, apply it once
+  more.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from functools import reduce
 
@@ -145,14 +157,15 @@ class Inheritance:
             if new is self.heirs[old][0]:
                 new.gaps = old.gaps
 
-    def gather(self, union: Derived, old: Derived) -> None:
+    def gather(self, union: Derived, old: Derived, children: Collection[Derived]) -> None:
         """Prepare a new union for its recovery: give its steps checkpoints and unplaced stages, and
-        move the subscriptions of `old` to it.
+        move the subscriptions of `old` to it, and those `children` that continue.
 
         The output offsets of `old` count as the union's, or the union would wait to repeat that
         output.
         """
-        context, graph, inlets = self.context, self.context.graph, subscriptions(old)
+        context, graph = self.context, self.context.graph
+        inlets = subscriptions(old) + [e for child in children for e in graph.feeding_inlets(child)]
         had = reduce(
             later, old.subscribers.values(), later(_outputs(old), old.recovery.consumers.delivered)
         )
@@ -173,8 +186,12 @@ class Inheritance:
             union.inlets[inlet.id], union.subscribers[inlet.subscriber] = inlet, dict(had)
             for outlet in union.outlets.values():
                 graph.connect(union, outlet, inlet)
+        for child in children:
+            child.parent = union
+            graph.channels[child.name] = child  # for its labels
         context.recorder.declare(union.name)
-        for id in (*union.inlets, *union.recovery.consumers.absent):
+        context.recorder.subscribers(union, inlets)
+        for id in union.recovery.consumers.absent:
             context.recorder.subscription(union, id)
 
     def _pairs(self) -> Iterator[tuple[Derived, Derived]]:

@@ -10,12 +10,14 @@ can move, is in `fabric/pipelines/automatic.py`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from activebroker.core import coverage
 from activebroker.core.errors import ActiveBrokerError, Cause
 from activebroker.core.timeouts import CHANGE_TIMEOUT
+from activebroker.directory.placement.eligibility import why_unsafe
 from activebroker.directory.placement.explanations import advise, explain
 from activebroker.directory.placement.measurements import Measurements, StepLoad
 from activebroker.directory.placement.moves import PASSING, MoveCoordinator
@@ -31,7 +33,7 @@ from activebroker.directory.topology.roles import PartialAggregator
 from activebroker.directory.topology.spools import is_at_suppliers
 from activebroker.protocol.pipelines import Revision
 from activebroker.protocol.placement import PlacementReport, StepPlace
-from activebroker.protocol.requests import Move
+from activebroker.protocol.requests import Move, Reconfigure
 from activebroker.protocol.sources import Readers
 from derivation.layout import Layout
 from derivation.placer import LONGEST_HOLD, Decision, Placer, Timing
@@ -43,6 +45,13 @@ PERIOD, LONGEST_PERIOD = 1.0, 5.0  # seconds between looks: while something may 
 REST = 300.0  # seconds for which a place is not tried again after it has refused a step
 GLANCE = 1.0  # seconds for which a pipeline without a watch is measured for a report
 SOON = "it moves soon, if the saving lasts"
+MARKERS = NEARER, STATE_NEARER, AWAY, ACROSS = (  # for the simulator's coverage
+    "Auto moves a step to its suppliers",
+    "Auto moves state to spools",
+    "Auto moves a step from its suppliers",
+    "Auto moves a step between brokers",
+)
+LOOK_FAILED = "a look of Auto has raised an unforeseen error"
 Submit = Callable[[Move, Done, str, Change[object]], None]
 
 
@@ -105,6 +114,21 @@ class AutomaticPlacement:
         for step in (each for whole in steps for each in whole.steps) if central else ():
             if step.placement.is_automatic and is_at_suppliers(step) and not step.closed:
                 yield from self._move(step, Move(step.name, central[0], self._context.me, patience))
+
+    def before_change(self, body: Reconfigure) -> Change[None]:
+        """Move an automatic step to a central place if its suppliers could lose the state of its
+        next version. Raises MoveFailed."""
+        step = self._context.graph.channels.get(body.channel)
+        if isinstance(step, Derived) and _is_mobile(step) and is_at_suppliers(step):
+            own = (each for each in self._watches.values() if step.whole.name in each.names)
+            central = next(map(self._central, own), [])
+            if central and why_unsafe(self._context, step, body.envelope):
+                move = Move(step.name, central[0], self._context.me, body.patience)
+                yield from self._move(step, move)
+
+    def changing(self, body: Reconfigure, change: Change[None]) -> Change[None]:
+        yield from self.before_change(body)
+        yield from change
 
     def pinning(self, body: Move) -> Change[None]:
         """Carry out a user's move. The step is then no longer automatic, until the next apply."""
@@ -185,6 +209,9 @@ class AutomaticPlacement:
         surveyor = Surveyor(
             context, steps, watch.measured, central, _is_mobile, barred, watch.costs
         )
+        if (retreat := self._retreat(surveyor, barred)).moves:
+            yield from self._carry_out(watch, surveyor, retreat)
+            return False
         decision = watch.placer.decide(context.now, surveyor.survey) if has_news else Decision()
         soon = dict.fromkeys((*watch.placer.wanted, *decision.moves), SOON)
         watch.explained = explain(surveyor, watch.failures | soon)
@@ -193,7 +220,19 @@ class AutomaticPlacement:
         yield from self._carry_out(watch, surveyor, decision)
         return not watch.placer.is_pending and any(e.value for e in watch.measured.rates.values())
 
+    def _retreat(self, surveyor: Surveyor, barred: Collection[MoveTo]) -> Decision:
+        """Return the move that takes a step from suppliers that could lose its state, whatever that
+        costs. A user may have put the step there, or an upgrade may have given it state."""
+        for step in surveyor.steps.values():
+            if _is_mobile(step) and is_at_suppliers(step) and step.stages:
+                moves = (MoveTo(step.name, each) for each in surveyor.central)
+                move = next((each for each in moves if each not in barred), None)
+                if move and (why := why_unsafe(self._context, step)):
+                    return Decision((move,), why)
+        return Decision()
+
     def _looked(self, watch: Watch, is_at_rest: object, error: ActiveBrokerError | None) -> None:
+        coverage.hit(LOOK_FAILED, type(error) is ActiveBrokerError)
         watch.period = min(1.5 * watch.period, LONGEST_PERIOD) if is_at_rest else PERIOD
         watch.due = self._context.now + watch.period
 
@@ -202,9 +241,10 @@ class AutomaticPlacement:
         context, layout = self._context, Layout(surveyor.survey)
         for move in decision.moves:
             step, at = surveyor.steps[move.channel], layout.at[move.channel]
-            to = SUPPLIER if layout.places[move.to].is_device else move.to
+            is_near = move.to in layout.places and layout.places[move.to].is_device
+            to = SUPPLIER if is_near else move.to
             body = Move(step.name, to, context.me, CHANGE_TIMEOUT)
-            change = self._move_if_due(watch, surveyor, step, body)
+            change = self._move_if_due(watch, surveyor, step, body, decision.reason)
             try:
                 yield Until(lambda done: self._submit(body, done, "", change))  # noqa: B023
             except ActiveBrokerError as error:
@@ -214,7 +254,6 @@ class AutomaticPlacement:
                     watch.expiry[move] = context.now + REST
                 return
             watch.explained.pop(step.name, None)
-            log.info("%r has moved to %r: %s", step.name, to, decision.reason)
             events = watch.measured.loads.get(step.name, StepLoad()).events
             if layout.room(at) < 0 and events:  # it returns when it has fewer events
                 watch.costs[back := MoveTo(step.name, at)] = layout.steps[step.name].load / events
@@ -222,14 +261,18 @@ class AutomaticPlacement:
                 watch.expiry[back] = context.now + LONGEST_HOLD
 
     def _move_if_due(
-        self, watch: Watch, surveyor: Surveyor, step: Derived, body: Move
+        self, watch: Watch, surveyor: Surveyor, step: Derived, body: Move, why: str
     ) -> Change[object]:
         """While the move has waited for its turn, a user, a revision or a supplier may have
         come."""
         is_safe = body.to != SUPPLIER or not surveyor.obstacle(step)
         is_near = body.to != SUPPLIER or surveyor.is_at_devices(step.parent)
         if watch in self._watches.values() and _is_mobile(step) and is_safe and is_near:
+            was_near = is_at_suppliers(step)
             yield from self._move(step, body)
+            log.info("%r has moved to %r, by a plan: %s", step.name, body.to, why)
+            coverage.hit(NEARER if body.to == SUPPLIER else AWAY if was_near else ACROSS)
+            coverage.hit(STATE_NEARER, is_at_suppliers(step) and step.envelope.stateful)
         return None
 
     def _move(self, step: Derived, body: Move) -> Change[None]:

@@ -216,7 +216,7 @@ class Comparison:
         typed = step if output is None else replace(step, type=describe(output))
         if why := why_unfit(self._running[step.name], typed, self._key):
             raise _Unfit(why)
-        if set(step.parents) & set(self._replaced):
+        if any(e in self._replaced and not self._keeps_streams(e) for e in step.parents):
             raise _Unfit("its parent is replaced")
         self._check_tables(step, old)
         upgrades = self._upgrades_of(recorded, old) if step.kind == "filter" else []
@@ -266,6 +266,14 @@ class Comparison:
             shards = "its shards move, the first " * (step.shard is not None)
             self._note("moved", step, f"{shards}from {_places(old)} to {_places(step)}")
         return step
+
+    def _keeps_streams(self, name: str) -> bool:
+        """Whether a replaced channel becomes the union of zone shards that are heirs. That
+        continues its streams, under their names."""
+        if name not in self._wanted or not (union := self._wanted[name].step).gathers:
+            return False
+        shard = self._wanted[union.parents[0]].step.shard
+        return bool(shard and shard.zones) and all(each in self._heirs for each in union.parents)
 
     def _shown(self, name: str) -> str:
         """Users know a shard by the name of the whole step."""
@@ -428,10 +436,9 @@ class Comparison:
 
     def _reparented(self, step: Step, old: Step) -> Step:
         """Plan the insertions and removals above a step. Raises _Unfit."""
-        if step.kind not in ("filter", "sink") or step.since or step.partial:
-            raise _Unfit(
-                f"it has another parent, which {_NOUNS.get(step.kind, 'this filter')} cannot"
-            )
+        if step.kind not in ("filter", "sink") or step.since:
+            noun = _NOUNS.get(step.kind, "a filter that replays a log")
+            raise _Unfit(f"{noun} cannot get another parent")
         inserted, removed = list(self._new_above(step)), list(self._old_above(old))
         if any(each.branches for each in (*removed, *(each.step for each in inserted))):
             raise _Unfit("a union or a join above it is added or removed, or has other parents")
@@ -592,7 +599,7 @@ def _places(step: Step) -> str:
 def _shards(step: Step) -> str:
     assert step.shard is not None
     if zones := step.shard.zones:
-        return f"the zones {', '.join(map(repr, zones))}"
+        return f"the zones {', '.join(repr(each) if each else 'without a name' for each in zones)}"
     keys = (", ".join(each.key) or "supplier" for each in step.shard.exchanges)
     return f"{step.shard.count} shards " + next((f"by {e}" for e in keys), "like its parent")
 

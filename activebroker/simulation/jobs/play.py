@@ -7,9 +7,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from activebroker.core.coverage import recording
 from activebroker.core.errors import Cause
 from activebroker.core.names import member_of
 from activebroker.core.timeouts import LOST_AFTER
+from activebroker.directory.placement.automatic import LOOK_FAILED, MARKERS
 from activebroker.node.blocks.block_cache import SWEEP
 from activebroker.node.dataplane.state_transfer import AHEAD
 from activebroker.protocol.members import BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, Revoke
@@ -23,6 +25,7 @@ from activebroker.simulation.durable.members import GUEST
 from activebroker.simulation.features import Feature
 from activebroker.simulation.jobs import liveness
 from activebroker.simulation.jobs.allowance import Losses
+from activebroker.simulation.jobs.automatic import LONGEST_RUSH, frequent_looks
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.checker import Checker
 from activebroker.simulation.jobs.clones import Clones
@@ -111,9 +114,21 @@ class Play:
         self._restless_from = math.inf  # filters that follow the clock may never let all be quiet
         self._healed_at = math.inf  # from here on, the bound of the liveness phase counts
         self._given_up: dict[str, str] = {}
+        self._reached: set[str] = set()  # coverage markers
         self._has_rest = False  # the links that start in the past have been asked for
 
     def run(self, faults: Faults) -> None:
+        with recording() as self._reached:
+            try:
+                self._run(faults)
+            finally:
+                if LOOK_FAILED in self._reached:
+                    self._world.violated("crash", LOOK_FAILED)
+                self._world.counts.update(
+                    f"jobs in which {e}" for e in MARKERS if e in self._reached
+                )
+
+    def _run(self, faults: Faults) -> None:
         world, scenario = self._world, self._scenario
         world.inspect = delivery.forgotten
         world.kills = self._job.kills
@@ -129,7 +144,10 @@ class Play:
         for step in scenario.steps:
             world.soon(step.at, partial(self._do, step))
         faults.plan(scenario.faults)
-        world.run_for(scenario.length)
+        rush = min(scenario.length, LONGEST_RUSH) * self._chain.has_auto
+        with frequent_looks(self._job, world.options):
+            world.run_for(rush)
+        world.run_for(scenario.length - rush)
         faults.heal()
         if any(each.idles or each.kind == "idle" for each in self._job.links):
             longest = max((each.seconds for each in scenario.faults), default=0.0)
@@ -189,6 +207,7 @@ class Play:
         if self._job.live == len(self._job.links):
             yield from self._derive_rest()
         yield from self._publishers.open_devices(late=True)
+        yield from self._applies.begin_auto()
         if self._world.options.deployer:
             self._chain.deployer, host = OWNER, self._world.hosts[DEPLOYER]
             self._world.write_off(DEPLOYER)
@@ -202,6 +221,8 @@ class Play:
         chain, publishers, readers = self._chain, self._publishers, self._readers
         scripts: dict[str, Callable[[Step], Script[Any]]] = {
             "publish": publishers.publish,
+            "resize": publishers.resize,
+            "open supplier": publishers.open_newcomer,
             "close supplier": publishers.close,
             "offload": publishers.offload,
             "distribute": publishers.offload,
@@ -461,6 +482,7 @@ class Play:
             F.SLOW: world.slow,
             F.FIREWALL: world.options.blocked and world.counts["parcels with data from others"],
             F.FULL_SPOOL: world.counts["waits for a full spool"] + world.counts["events dropped"],
+            F.AUTO: not self._reached.isdisjoint(MARKERS),
             F.LEASE: world.options.lease,
         }
         has |= {feature: job.has(*kinds) for feature, kinds in BY_KINDS.items()}
