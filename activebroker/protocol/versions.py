@@ -146,6 +146,9 @@ ADDITIONS: dict[str, Added] = {
     # Pure filters
     "Findings.copied": Added(PLACEMENT, ignorable=True),
     "CopiedFields": Added(PLACEMENT, ignorable=True),
+    #
+    # Chains
+    "activebroker/filters/source/programs.py=2": Added(CHAINS),
 }
 
 

@@ -14,8 +14,9 @@ import activebroker as ab
 COPIES = 100_000  # of each event
 # By a text in the program: calls that take 50 ms, and copies that become dead letters.
 FEWER = {"asyncio.sleep": 3000, "errors.replay": 500, "uploads": 10_000}
-# These read a fixed number of results between their events, or call a slow service.
-UNSCALED = r"\.sync\(\)|RISK_SERVICE"
+# These read a fixed number of results between their events, call a slow service, publish until a
+# step has moved, or have no subscription.
+UNSCALED = r"\.sync\(\)|RISK_SERVICE|place_of|DeltaTable"
 KEYS = "card", "order", "user"
 PROGRAMS = [
     pytest.param(program, id=f"{page.stem}, {number}")
