@@ -58,15 +58,17 @@ def test_moves_while_events_flow(fabric: ab.Fabric, channel: ab.Channel) -> None
     policy = Planned(moving(("first", "dallas")), Decision(), moving(("first", "atlanta")))
     with beside.subscribe(timeout=PATIENCE) as events, channel.supplier("NYSE") as nyse:
         with Publishing(nyse) as publishing, fabric.balance(policy, period=PERIOD) as balancing:
-            eventually(lambda: len(balancing.moves) == 6, "nothing moves")
+            eventually(lambda: len(balancing.moves) == 2, "nothing moves")
             publishing.go_on()
             policy.looks_on()
         channel.close()
         contents = [event.content for event in events]
     assert contents == [Counted(float(price), price + 1) for price in range(publishing.count)]
-    to_dallas = [("beside", "dallas"), ("first", "dallas"), ("beside", "supplier")]
-    back = [("beside", "atlanta"), ("first", "atlanta"), ("beside", "supplier")]
-    assert [(move.channel, move.to) for move in balancing.moves] == to_dallas + back
+    assert [(e.channel, e.to) for e in balancing.moves] == [
+        ("first", "dallas"),
+        ("first", "atlanta"),
+    ]
+    assert place(fabric, "beside") == "supplier"
     assert {(move.reason, move.error) for move in balancing.moves} == {("planned", None)}
     assert balancing.failed == 0 and not balancing.active
     assert [each.name for each in policy.seen[0]] == ["atlanta", "dallas"]
