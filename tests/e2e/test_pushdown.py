@@ -269,8 +269,8 @@ def severe(reading: Reading) -> bool:
     [
         (ByHeader, 11, [*range(0, 1000, 100), -1]),
         (ByType, 3, [-1, -2, -3]),
-        (lambda r: isinstance(r, Alarm) and r.level > 1, 2, [-2]),
-        (severe, 2, [-2]),
+        (lambda r: isinstance(r, Alarm) and r.level > 1, 1, [-2]),
+        (severe, 1, [-2]),
         (lambda r: not isinstance(r, Alarm) and r.n < 1, 4, [0, -3]),
     ],
 )

@@ -19,7 +19,7 @@ export function shell() {
   return h(".shell", { key: "shell", class: { stale: problem } },
     header(),
     h(".warnings", { role: "alert" }, problem ? h("p", `${problem} Trying again${overview ? "; these are the last numbers" : ""}.`) : overview?.findings.length > 0 && verdict(overview)),
-    h(".advice", { role: "status" }, Object.entries(overview?.advice ?? {}).map(([pipeline, text]) =>
+    h(".advice", { "aria-live": "polite" }, Object.entries(overview?.advice ?? {}).map(([pipeline, text]) =>
       h("p", { key: pipeline }, icon("placement"), h("span", h("b", `Pipeline ${pipeline} could send less`), text)))),
     h(".body",
       h("main", { "aria-label": "The fabric" },

@@ -67,7 +67,7 @@ def test_a_status_has_the_picture_and_says_which_node_was_silent() -> None:
     bench, ending = Bench(), Ending()
     bench.replies |= {(node, ReportNode): NodeStatus() for node in bench.members}
     bench.replies["b2", ReportNode] = DeadlineExceeded("no answer")
-    rows = bench.begin(channel_rows(bench.context, "b1", {}, {})).result
+    rows = bench.begin(channel_rows(bench.context, "b1", {}, {}, {})).result
     report(bench.context, rows, bench.stories, ending.set)
     assert len(bench.calls) == len(bench.members), "all are asked at once"
     bench.answer_all()

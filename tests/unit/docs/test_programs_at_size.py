@@ -16,7 +16,7 @@ COPIES = 100_000  # of each event
 FEWER = {"asyncio.sleep": 3000, "errors.replay": 500, "uploads": 10_000}
 # These read a fixed number of results between their events, call a slow service, publish until a
 # step has moved, or have no subscription.
-UNSCALED = r"\.sync\(\)|RISK_SERVICE|place_of|DeltaTable"
+UNSCALED = r"\.sync\(\)|RISK_SERVICE|place_of|partition_by"
 KEYS = "card", "order", "user"
 PROGRAMS = [
     pytest.param(program, id=f"{page.stem}, {number}")
