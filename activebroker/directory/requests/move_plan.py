@@ -14,7 +14,12 @@ from activebroker.directory.topology.derivation import Placement
 from activebroker.directory.topology.flow import PlacedFlow
 from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.parts import SUPPLIER, PlacedOutlet, PlacedStage
-from activebroker.directory.topology.spools import devices_at, key_of
+from activebroker.directory.topology.spools import (
+    devices_at,
+    has_small_devices,
+    is_at_suppliers,
+    key_of,
+)
 from activebroker.directory.topology.stage_specs import stage_spec, with_holders
 from activebroker.matching import union
 from activebroker.protocol.messages import PrepareMove, SwapFlows
@@ -188,8 +193,12 @@ def plan_move(
     )
     specs = {stage.node: stage_spec(channel, stage, True, proof="imports") for stage in new}
     specs = {node: with_holders(graph, channel, each) for node, each in specs.items()}
-    # Small devices know a filter by its generation, at whichever broker it is.
-    generation = graph.stream(plan.move) if request.to == SUPPLIER else channel.stay.generation
+    # Small devices know a filter by its generation, at whichever broker it is. That includes a
+    # later step of a chain that moves beside its parent.
+    above = channel.parent
+    is_lendable = isinstance(above, Derived) and not is_at_suppliers(above)
+    is_new = request.to == SUPPLIER and not (is_lendable and has_small_devices(channel.root))
+    generation = graph.stream(plan.move) if is_new else channel.stay.generation
     for node in spools:
         specs[node] = replace(specs[node], spooled=key_of(channel, generation))
     channel.failover.moving()

@@ -129,6 +129,7 @@ class Program(Generic[S, P]):
         self._parents: dict[str, str | None] = {}  # the first of several
         self._inner: set[str | None] = set()  # the channels that are or were above others
         self._wholes: dict[str, str] = {}  # by channel of partial results, the one that merges
+        self._in_zones: set[str] = set()  # the steps that have a shard in each zone
         self._sources: dict[str, AddSource] = {}  # that run in this process
         self._offers: dict[tuple[str, str], str] = {}  # by channel and supplier
         self._trees: dict[tuple[str, str], Distribute] = {}  # by channel and supplier
@@ -168,6 +169,8 @@ class Program(Generic[S, P]):
                 self._parents[result[0]] = channel  # its log
                 self._inner.add(channel)
             case Derive():
+                if body.shard and body.shard.zones:
+                    self._in_zones.add(body.shard.whole)
                 self._derived[result.name] = replace(
                     body, name=result.name, gated=False, again=True, from_spools=result.from_spools
                 )
@@ -203,7 +206,9 @@ class Program(Generic[S, P]):
                 self._trees[channel, supplier] = replace(body, again=True)
             case CloseChannel(name):
                 wholes = name, first_half(name)
-                for part in list(self._derived.values()):
+                has_parts = not self._in_zones.isdisjoint(wholes)
+                self._in_zones.difference_update(wholes)
+                for part in list(self._derived.values()) if has_parts else ():
                     if part.name and part.shard and part.shard.zones and part.shard.whole in wholes:
                         self.answered(CloseChannel(part.name), None, None)
                 name = self._wholes.pop(name, name)

@@ -274,3 +274,18 @@ def test_windows_equal_plain_python_through_kills_moves_and_lost_messages(fleet)
                 counts[start], sums[start] = counts[start] + 1, sums[start] + total
     expected = [(start, counts[start], sums[start]) for start in sorted(counts)]
     assert ([(e.start, e.n, e.sum) for e in contents(got)], fleet.gaps()) == (expected, [])
+
+
+@pytest.mark.parametrize("moved", ["total", HALF])
+def test_a_step_keeps_a_devices_state_when_it_moves_away_and_back_beside_its_parent(fleet, moved):
+    got, device = started(fleet, double=Map(doubled), total=Total, windows=window())
+    fleet.settle(1, 2, 3)
+    fleet.net.run_for(20)  # the device is idle, and learns of neither move
+    assert "dallas" not in fleet.places(moved)
+    fleet.move(moved, "dallas")
+    fleet.move(moved, "supplier")
+    assert moved in held(device)
+    device.publish(4)
+    fleet.net.run_for(5)
+    fleet.finish()
+    assert ([(e.n, e.sum) for e in contents(got)], fleet.gaps()) == ([(4, 2 + 6 + 12 + 20)], [])
