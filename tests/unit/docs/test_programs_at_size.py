@@ -15,14 +15,14 @@ COPIES = 100_000  # of each event
 # By a text in the program: calls that take 50 ms, and copies that become dead letters.
 FEWER = {"asyncio.sleep": 3000, "errors.replay": 500, "uploads": 10_000}
 # These read a fixed number of results between their events, call a slow service, publish until a
-# step has moved, or have no subscription.
-UNSCALED = r"\.sync\(\)|RISK_SERVICE|place_of|partition_by"
+# step has moved, or read at a small device.
+UNSCALED = r"\.sync\(\)|RISK_SERVICE|place_of|Device\("
 KEYS = "card", "order", "user"
 PROGRAMS = [
     pytest.param(program, id=f"{page.stem}, {number}")
     for page in sorted(DOCS.rglob("*.md"))
     for number, (program, _) in enumerate(PROGRAM.findall(WITH_SERVER.sub("", page.read_text())), 1)
-    if ".publish" in program and not re.search(UNSCALED, program)
+    if ".publish" in program and ".subscribe(" in program and not re.search(UNSCALED, program)
 ]
 
 
