@@ -18,7 +18,8 @@ RUN_ELSEWHERE = [test for page in PAGES for test, *_ in WITH_SERVER.findall(page
 
 def marks_of(page: Path, program: str) -> list[pytest.MarkDecorator]:
     if page.stem.startswith("spark"):
-        return [pytest.mark.spark, pytest.mark.timeout(300)]
+        whole_jobs = [pytest.mark.slow(ci=True)] * (page.stem == "spark-pipelines")
+        return [pytest.mark.spark, pytest.mark.timeout(300), *whole_jobs]
     return [pytest.mark.slow(ci=True)] if "sklearn" in program else []  # its import takes seconds
 
 
