@@ -57,7 +57,7 @@ Submit = Callable[[Move, Done, str, Change[object]], None]
 
 @dataclass(slots=True, eq=False)
 class Watch:
-    """The placement of one revision."""
+    """What `Auto` has measured and tried for one revision of a pipeline."""
 
     names: list[str]  # of its filters
     splittable: list[str]  # its windows that would allow `partial=True`
@@ -80,7 +80,8 @@ class Watch:
 
 
 class AutomaticPlacement:
-    """Keeps the watches. `submit` queues a change as it would a user's move."""
+    """Measures each pipeline that has `Auto`, and moves its steps. `submit` queues a change as it
+    would a user's move."""
 
     def __init__(
         self, context: DirectoryContext, queue: RequestQueue, moves: MoveCoordinator, submit: Submit

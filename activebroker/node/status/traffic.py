@@ -68,7 +68,8 @@ class TrafficMeter:
 
 
 def _work(now: StageStatus, before: StageStatus, seconds: float) -> StageWork:
-    """A filter that falls behind needs more time than it has had, and one that catches up less."""
+    """Return a stage's load between two readings. A filter that falls behind needs more time than
+    it has had, and one that catches up less."""
     taken = max(0, now.taken_events - before.taken_events)
     come = max(0, taken + now.queue_length - before.queue_length)
     busy = max(0.0, now.busy_seconds - before.busy_seconds) * (come / taken if taken else 1.0)
