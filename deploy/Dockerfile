@@ -1,7 +1,7 @@
 # From the root of the checkout:  docker build -f deploy/Dockerfile -t activebroker:local .
 
 # Filters run only under the minor version of Python that deployed them.
-ARG PYTHON=3.12
+ARG PYTHON=3.14
 
 FROM python:${PYTHON}-slim AS build
 WORKDIR /src

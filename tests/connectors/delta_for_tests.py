@@ -77,7 +77,7 @@ class Appending(Writing):
 
 def spark(folder, *statements):
     """The rows of each statement."""
-    if not (jars := CACHE / "delta-spark-4.0.0").exists() or not shutil.which("javac"):
+    if not (jars := CACHE / "delta-spark-4.5.0").exists() or not shutil.which("javac"):
         missing("a JDK and Delta for Spark: run tests/connectors/delta_reader/install")
     packages = "sun.nio.ch", "sun.util.calendar", "java.nio", "java.lang.invoke"
     java = ["java", "-XX:TieredStopAtLevel=1", "-Dfile.encoding=UTF-8", "-cp", f"{jars}/*"]

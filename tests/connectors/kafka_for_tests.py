@@ -113,7 +113,7 @@ class Kafka(Server, System):
 
     @staticmethod
     def check_installed():
-        if not (jars := CACHE / "kafka-4.1.1").is_dir():
+        if not (jars := CACHE / "kafka-4.4.0").is_dir():
             missing(f"Apache Kafka: run {INSTALL}")
         return jars
 

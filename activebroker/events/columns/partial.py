@@ -158,7 +158,7 @@ class PartialDict(dict[str, Any]):
         raise KeyError(key)
 
     def get(self, key: str, default: Any = None) -> Any:
-        return self[key] if key in self else default  # noqa: SIM401 - this is `get`
+        return self[key] if key in self else default
 
 
 def _guarded(content: dict[str, Any], wanted: Wanted) -> PartialDict:

@@ -10,12 +10,12 @@
     <dependency>
       <groupId>org.apache.spark</groupId>
       <artifactId>spark-sql_2.13</artifactId>
-      <version>4.0.1</version>
+      <version>4.3.0</version>
     </dependency>
     <dependency>
       <groupId>io.delta</groupId>
       <artifactId>delta-spark_2.13</artifactId>
-      <version>4.0.0</version>
+      <version>4.5.0</version>
     </dependency>
   </dependencies>
 </project>

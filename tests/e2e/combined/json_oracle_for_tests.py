@@ -58,7 +58,7 @@ class Table:
         return json.loads(self._rows[key])
 
     def get(self, key, default=None):
-        return self[key] if key in self else default  # noqa: SIM401 - this is `get`
+        return self[key] if key in self else default
 
 
 class KeyedFilter:
