@@ -19,8 +19,8 @@ The fields for an aggregate that an upgrade adds have defaults, which say that t
 the two filters need not change at the same event.
 
 A supplier without a spool loses its open panes if it dies, or if it is closed with `keep=True`
-before a restart. `errors` reports the panes, but not the events that the supplier still held back
-for `lateness`.
+before a restart. `errors` names the panes, and a gap also covers the events that the supplier still
+held back for `lateness`.
 """
 
 from __future__ import annotations

@@ -226,11 +226,11 @@ class MoveCoordinator:
                 yield from self._teardown.recover(log, f"{log.name!r} did not move", prefers=home)
         if log.home != to or to not in self._members:
             why = refusals.story() or ("it was stopped" if log.stopped else "that broker was lost")
+            refusal = next(iter(refusals.errors.values()), None)
             raise MoveRolledBack(
                 f"The log {log.name!r} did not move to {to!r}: {why}.",
-                cause=next((each.cause for each in refusals.errors.values()), Cause.PROCESS_LOST),
-                channel=log.name,
-                node=to,
+                cause=refusal.cause if refusal else Cause.PROCESS_LOST,
+                **{**(refusal.details if refusal else {}), "channel": log.name, "node": to},
             )
         log.placement.asked = to
 

@@ -57,6 +57,7 @@ POOL = "pool"  # of no channel: a `PoolSpec`, by its name
 MOVED = "moved"  # the name of the code record that has `DeviceStay.moved_as`
 BASE = "base"  # the name of the record of shared objects that the numbered ones follow
 STREAMS = "fabric", "", "streams"  # kind, channel and name: a number above those of all streams
+ERA = "fabric", "", "era"  # likewise: that of the last start
 
 
 class Lack(msgspec.Struct, frozen=True):

@@ -20,6 +20,7 @@ from activebroker.directory.records.format import (
     CLOSED_PARENTS,
     CUT,
     END,
+    ERA,
     FLAG,
     GAPS,
     KEEPS_PLACE,
@@ -337,10 +338,12 @@ class Recorder:
         if self._records.durable and last + RESERVED // 2 > self._reserved:
             self._reserved = last + RESERVED
             self._records.put(*STREAMS, encode(self._reserved))
+            self._records.put(*ERA, encode(self._graph.era))
 
 
-def reserved_streams(records: DirectoryRecords) -> int:
-    kind, channel, name = STREAMS
+def stored_number(records: DirectoryRecords, key: tuple[str, str, str]) -> int:
+    """Return the record `STREAMS` or `ERA`; 0 if there is none."""
+    kind, channel, name = key
     value = records.of(kind, channel).get(name)
     return 0 if value is None else decode(value, type=int)
 

@@ -90,6 +90,16 @@ def supplier_closed(context: DirectoryContext, body: ReportLosses) -> Change[Non
         yield from _report_losses(context, root, name, body.losses, body.end, returns=False)
 
 
+def report_deferred(context: DirectoryContext, channel: Derived, node: str) -> None:
+    """Report the results that a filter at the suppliers of a lost node has held back. A process
+    that returns reports its lost state itself, but this one may never return."""
+    root, findings = channel.root, channel.envelope.findings
+    if findings and findings.defers and not root.sources:  # a source repeats its events
+        for name, at in root.former.items():
+            if at == node and name not in root.complete and name not in root.devices:
+                gaps.report(context, channel, Cause.STATE_LOST, name)
+
+
 def _report_losses(
     context: DirectoryContext,
     root: Root,

@@ -18,6 +18,7 @@ from activebroker.directory.logs.takeover import next_broker
 from activebroker.directory.recovery import (
     closed_parents,
     dead_letters,
+    epochs,
     missed_input,
     stopped_filters,
 )
@@ -416,6 +417,7 @@ class Teardown:
         outlets = tuple(stage.id for stage in lost)
         for stage in lost:
             self._graph.displace(channel, stage.id)
+            epochs.report_deferred(self._context, channel, stage.node)
         yield from self._wiring.tidy(
             (inlet.node, ReleaseInlet(inlet.id, outlets)) for inlet in channel.inlets.values()
         )

@@ -16,8 +16,8 @@ from activebroker.core.timeouts import (
     ORDER_TIMEOUT,
     REPORT_TIMEOUT,
 )
-from activebroker.directory.records.format import Expectation
-from activebroker.directory.records.recorder import Recorder, reserved_streams
+from activebroker.directory.records.format import ERA, STREAMS, Expectation
+from activebroker.directory.records.recorder import Recorder, stored_number
 from activebroker.directory.records.records import DirectoryRecords
 from activebroker.directory.requests.rosters import Rosters
 from activebroker.directory.topology.channels import Derived, Made
@@ -64,7 +64,8 @@ class DirectoryContext:
         elif self.finalized_protocol < OLDEST_PROTOCOL:  # a release was skipped: no way back
             self.store_protocol(OLDEST_PROTOCOL)
         self.protocol = self.finalized_protocol  # in use; it rises when that is stored
-        self.graph = Graph(max(outside.era, reserved_streams(self.records)))
+        self.graph = Graph(max(outside.era, stored_number(self.records, STREAMS)))
+        self.previous_era = stored_number(self.records, ERA)  # of the start before this one
         self.recorder = Recorder(self.graph, self.records, me.name)
         self.members: dict[str, Member] = {me.name: me}
         self.rosters = Rosters(me.name, outside.tell)

@@ -217,8 +217,10 @@ def _first_root(channel: Channel) -> Root:
 def _was_lost_earlier(
     context: DirectoryContext, channel: Channel, inlet: PlacedInlet, bookmark: Bookmark
 ) -> bool:
-    """Whether a subscription's process was declared dead before the fabric restarted."""
+    """Whether the fabric may have given up a subscription before it restarted: its process was
+    declared dead, or it has missed a whole run, in which suppliers and filters stop waiting."""
     lost, _ = _first_root(channel).ends.get(_absence(inlet), NOWHERE)
+    lost = max(lost, context.previous_era)
     if bookmark.member_at == -math.inf and context.records.durable:
         lost = context.graph.era
     return bookmark.heard < lost <= context.graph.era

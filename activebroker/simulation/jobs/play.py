@@ -17,6 +17,7 @@ from activebroker.node.dataplane.state_transfer import AHEAD
 from activebroker.protocol.members import BROKER, DERIVE, PUBLISH, SUBSCRIBE, Invited, Revoke
 from activebroker.protocol.requests import CloseChannel, Leave, ReportStatus
 from activebroker.protocol.roles import RelayRole
+from activebroker.runners.aligned import clock_guard
 from activebroker.simulation.actors.consumer_groups import Groups
 from activebroker.simulation.actors.faults import Faults
 from activebroker.simulation.checks import delivery
@@ -339,6 +340,13 @@ class Play:
         for first in range(0, count, size):
             publishers.publish_last(range(first, first + size))
             yield LOOK
+        if self._job.wrong_clock and any(each.idles for each in self._job.links):
+            # A step that waits for a clock is idle for the next, where its results are then late.
+            yield clock_guard.PATIENCE + LOOK
+            for first in range(count, 2 * count):
+                publishers.publish_last(range(first, first + 1))
+                yield LOOK
+            count *= 2
         if self._job.wrong_clock:  # a batch with right times, too, shows no clock that is behind
             publishers.publish_last(range(count, count + 1))
         yield from publishers.flush_spools()
