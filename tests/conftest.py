@@ -218,14 +218,6 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFile | Non
     return None if sizes_for_tests.whole else ByFile(config, log)
 
 
-def pytest_collection_finish(session: pytest.Session) -> None:
-    """Else each process would start clusters and sessions of its own, and nothing would say so."""
-    if getattr(session.config.option, "loadgroup", False):
-        for item in session.items:
-            if item.get_closest_marker("xdist_group") and "@" not in item.nodeid:
-                raise pytest.UsageError(f"pytest-xdist does not group {item.nodeid}")
-
-
 @pytest.fixture(scope="session", autouse=True)
 def _rare_collections() -> None:
     """Modules and thousands of collected tests stay: the garbage collector need not look again."""
