@@ -37,7 +37,7 @@ def shape_of(function: FunctionType) -> tuple[Hashable, list[Any]]:
     if function.__dict__ or function.__kwdefaults__:
         return function, []
     values += function.__defaults__ or ()
-    kinds = [type(each) if _is_constant(each) else id(each) for each in values]
+    kinds: list[Any] = [type(each) if _is_constant(each) else id(each) for each in values]
     shape = id(function.__code__), id(function.__globals__), function.__qualname__, *kinds
     return shape, list(filter(_is_constant, values))
 

@@ -54,7 +54,8 @@ class Upload(NamedTuple):
         if not self.is_ahead:
             return _with_events(self.head, self.rows).encode()
         # That part goes where a port that cannot confirm it does not look.
-        head = dict(self.head, end=(cut := self.head["ahead"]["first"]), filters=[])
+        cut = self.head["ahead"]["first"]
+        head: dict[str, Any] = dict(self.head, end=cut, filters=[])
         ahead = head.pop("ahead") | {"results": {}}
         for held in self.head["filters"]:
             before, after = _split(held.get("results", []), cut)

@@ -91,7 +91,7 @@ class Connection(HttpToolsProtocol):
         self._has_head()
         super().connection_lost(exc)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         idle, cycle = self.timeout_keep_alive_task, self.cycle
         self._head += len(data)
         super().data_received(data)

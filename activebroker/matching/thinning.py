@@ -139,7 +139,7 @@ def leaders(times: Times, scale: TimeScale, tracking: Tracking, wanted: Ints) ->
     if not len(ahead) and times[-1] == newest[-1] > scale.first:
         return np.array([len(times) - 1])
     ahead = np.append(ahead, newest[-1])
-    return np.searchsorted(newest, ahead[ahead > scale.first])
+    return np.asarray(np.searchsorted(newest, ahead[ahead > scale.first]))
 
 
 @lru_cache(maxsize=256)

@@ -39,7 +39,7 @@ class Grid:
         self._quotes = self._quotes[: np.searchsorted(self._quotes, self._complete)]
         regular = single_until <= 0 and self._is_regular()
         self._join(line_starts, line_ends)
-        longest = max(len(text) - self.size, (self.ends - self.starts).max(initial=0))
+        longest = max(len(text) - self.size, int((self.ends - self.starts).max(initial=0)))
         if len(self._quotes) and not (regular and longest <= spans.MOST_BYTES):
             self._quotes = self._scan()
             self._join(line_starts, line_ends)

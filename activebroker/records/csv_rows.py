@@ -401,7 +401,7 @@ class CsvRows(Parsed):
         return pa.array(texts, pa.string()).take(coded.indices) if any(texts) else None
 
     def _record(self, target: Target | None, place: int) -> Mapping[str, Any]:
-        cells = self._grid.cells(self._at[place])
+        cells = self._grid.cells(int(self._at[place]))
         record = {}
         for key, (index, read) in self._readers_for(target).items():
             try:

@@ -89,7 +89,7 @@ class KeySearch:
         if spans.count(self._data, b"{", int(self._ends[-1])) == len(self._starts):
             return None
         braces = np.append(spans.positions(self._data, b"{"), len(self._data))
-        return braces[np.searchsorted(braces, self._starts, "right")]
+        return np.asarray(braces[np.searchsorted(braces, self._starts, "right")])
 
     def _value_ends(self, begins: Ints, limits: Ints, good: Bools) -> Ints:
         """Where strings and words end; `good` becomes false for all other values."""
@@ -105,7 +105,7 @@ class KeySearch:
     def _next(self, byte: bytes, starts: Ints) -> Ints:
         """Where a byte follows each start; the end of the data if the next start comes first."""
         distances = pc.find_substring(spans.tails(self._data, starts), byte).to_numpy()
-        return np.where(distances < 0, len(self._data), starts + distances)
+        return np.asarray(np.where(distances < 0, len(self._data), starts + distances))
 
 
 def occurrences(data: bytes, needle: bytes) -> Ints:

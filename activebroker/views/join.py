@@ -77,7 +77,8 @@ class JoinMatches(ViewStep):
 
     def enqueue(self, event: Event[Change]) -> None:
         change, packer = event.content, packer_of()
-        root, rights = state = packer.borrow(self.data) if self.data else (empty_root(), {})
+        state: Any = packer.borrow(self.data) if self.data else (empty_root(), {})
+        root, rights = state
         key, row = packer.unpack(change.new or change.old or b"")
         lefts = SortedMap(self, packer, 0, root)
         if change.row != RIGHT:

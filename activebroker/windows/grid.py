@@ -111,14 +111,13 @@ class Grid:
 
     def _floor(self, times: Times, origin: int) -> Ints:
         """The number of whole hops from `origin` to each time."""
-        hops: Ints
         if not self._floats:
-            hops = (times - origin) // self._hop
-            return hops
-        hops = np.floor((times * self._per - origin) / self._hop).astype(np.int64)
+            whole: Ints = (times - origin) // self._hop
+            return whole
+        hops: Ints = np.floor((times * self._per - origin) / self._hop).astype(np.int64)
         hops -= self._time(hops * self._hop + origin) > times
         hops += self._time((hops + 1) * self._hop + origin) <= times
-        return hops
+        return np.asarray(hops)
 
 
 class Endless(Grid):

@@ -231,7 +231,7 @@ class Records:
         # An aggregate that is removed and added again must not find its earlier values.
         names = {old[0]: new[0] for old, new in zip(last, layout, strict=True) if new[0] in widths}
         self._shapes = [
-            ([(names.get(name, ""), *rest) for name, *rest in stored], types)
+            ([(names.get(name, ""), kind, width) for name, kind, width in stored], types)
             for stored, types in saved["shapes"]
         ]
         self._shapes += [own] * (own != self._shapes[-1])

@@ -89,7 +89,7 @@ class Plan:
         """The first row of each of these groups."""
         pairs = np.full(len(self.slots), len(self.groups))
         np.minimum.at(pairs, self.groups, np.arange(len(self.groups)))
-        return pairs[groups] if self.rows is None else self.rows[pairs[groups]]
+        return np.asarray(pairs[groups] if self.rows is None else self.rows[pairs[groups]])
 
 
 class Store:

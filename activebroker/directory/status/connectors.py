@@ -109,8 +109,9 @@ class ConnectorReports:
             ]
             shards, is_divided = zip(sinks, places, strict=True), connector.shard is not None
             activity = combined([self._of_sink(e, at, reported(at, e.spec.id)) for e, at in shards])
-        facts = structs.asdict(activity) | {"guarantee": activity.guarantee or spec.guarantee}
-        facts |= {"at": places[0], "places": tuple(places) if is_divided else ()}
+        facts = structs.asdict(activity)
+        facts.update(guarantee=activity.guarantee or spec.guarantee, at=places[0])
+        facts.update(places=tuple(places) if is_divided else ())
         return ConnectorStatus(
             name=name, kind=kind, channel=channel, url=spec.url, id=spec.id, **facts
         )

@@ -210,7 +210,8 @@ class RecordingFabric:
         """See `Fabric.derive`."""
         options.pop("keep", None)
         given = {"at": ANYWHERE, "name": None, "since": None, "groups": None, "ordered": True}
-        return derive_from(cast("Membership", self), parents, filter, lease=None, **given | options)
+        options = {**given, **options}
+        return derive_from(cast("Membership", self), parents, filter, lease=None, **options)
 
     def table(self, source: object, /, key: Key, **options: Any) -> TableHandle:
         """See `Fabric.table`."""
@@ -328,7 +329,8 @@ class RecordedChannel(Channel):
         return cast("Channel", super().derive(filter, **{"at": ANYWHERE} | options))  # type: ignore[call-overload]
 
     def union(self, *others: Channel, **options: Any) -> Channel:
-        return super().union(*others, **{"at": ANYWHERE} | options)
+        options.setdefault("at", ANYWHERE)
+        return super().union(*others, **options)
 
     def _take_back(self) -> None:
         pass  # nothing is derived yet
@@ -336,7 +338,8 @@ class RecordedChannel(Channel):
     def derive_each(self, filters: Mapping[str, object], **options: Any) -> Channel:
         self._recorder.take_tables(filters)
         fixed = {"keep": True} | ({"at": ANYWHERE} if self._recorder.placeless else {})
-        return super().derive_each(filters, **{"at": ANYWHERE} | options | fixed)
+        options = {"at": ANYWHERE, **options, **fixed}
+        return super().derive_each(filters, **options)
 
     def log(self, path: str | PathLike[str], **options: Any) -> Channel:
         if self._recorder.placeless:

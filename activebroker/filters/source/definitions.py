@@ -80,7 +80,7 @@ class Definitions(Reader):
             case "logger", name:
                 return logging.getLogger(name)
             case "pattern", pattern, flags:
-                return re.compile(self.value(pattern), flags)
+                return re.compile(self.value(pattern), int(flags))
             case "method", owner, name:
                 return getattr(self.value(owner), name)
         return _WRAPPERS[tag](*map(self.value, rest))

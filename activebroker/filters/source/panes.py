@@ -143,7 +143,7 @@ class PaneRunner:
         hops: int = math.floor((at * per - origin) / hop)
         hops -= float(hops * hop + origin) / per > at
         hops += float((hops + 1) * hop + origin) / per <= at
-        return hops
+        return int(hops)
 
 
 def _takes(kind: str, value: Any) -> bool:

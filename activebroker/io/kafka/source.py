@@ -386,6 +386,7 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
             position |= {"initial": self._initial} | ({"from_end": True} if self._from_end else {})
         if (deleted := self._deleted.get(partition)) is not None:
             position["deleted"] = deleted
+        more.setdefault("seqs", after * self._options.stride)
         asked = TopicPartition(*partition)
         end = self._ends.get(partition, self._consumer.get_watermark_offsets(asked, cached=True)[1])
         return Records(
@@ -395,7 +396,7 @@ class KafkaSource(MeasurableSource, GrowingSource, DivisibleSource):
             origin="{}, partition {}".format(*partition),
             lag=max(end - after, 0) if end >= 0 else None,
             stride=self._options.stride,
-            **{"seqs": after * self._options.stride} | more,
+            **more,
         )
 
     def _out_of_range(self, partition: Part) -> None:

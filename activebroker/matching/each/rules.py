@@ -46,7 +46,7 @@ class Timeline:
         known = times if valid is None else np.where(valid, times, scale.first)
         self.newest: list[Time] = np.maximum.accumulate(known).tolist()  # up to each row
         rows = np.flatnonzero(known > scale.first)
-        self.last = self.header(rows[-1]) if len(rows) else None
+        self.last = self.header(int(rows[-1])) if len(rows) else None
 
     def header(self, row: int) -> Event:
         batch = self.batch

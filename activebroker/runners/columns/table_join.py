@@ -178,7 +178,7 @@ class Joiner:
         if contents is not self._contents:
             self._contents, self._kept, self._recent = contents, Distinct([None]), None
         rows, codes = self._find(keys)
-        if is_new := rows.max(initial=-1) + 1 >= len(self._kept.items):
+        if is_new := int(rows.max(initial=-1)) + 1 >= len(self._kept.items):
             self._keys += len(codes)
             if (count := contents.index.starts[-1]) <= min(AHEAD * self._keys, MOST_KEPT):
                 self._keys = 0

@@ -279,7 +279,7 @@ def _order(parcels: list[Parcel]) -> Ints:
         order = np.lexsort((unpacked(b"".join(each.turns for each in parcels)), groups))
     if all(each.ranks for each in parcels):
         times, numbers = np.concatenate(list(map(_ranks_of, parcels))).T
-        return np.lexsort((numbers, times))
+        return np.asarray(np.lexsort((numbers, times)))
     if not any(each.ties for each in parcels):
         return order[np.argsort(places[order], kind="stable")]
     ties = (

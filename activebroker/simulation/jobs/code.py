@@ -95,7 +95,7 @@ class Code(NamedTuple):
     parents: tuple[str, ...]  # of a join
     watermark: Watermark | None
     consistency: Any
-    failure: type[Exception] | None
+    failure: Any  # a class of exceptions, or None
     partitioned: bool
     partial: bool
     awaits: bool

@@ -114,7 +114,8 @@ def draw_job(
     )
     if F.TABLE in features:
         feeds: list[Any] = [each.value for each in (F.LOG, F.SOURCE) if each in features]
-        feed, keeper = rng.choice(["supplier", *feeds, *feeds]), rng.randrange(64)
+        feeds = ["supplier", *feeds, *feeds]
+        feed, keeper = rng.choice(feeds), rng.randrange(64)
         job = replace(job, blooms=keeper % 3 == 0)
         job = replace(job, feed=feed, keeper=keeper, compacts=rng.random() < 0.2)
     if F.SHARED_STREAM in features:

@@ -252,7 +252,7 @@ class Ways:
         if instance is None:
             instance = way.instance = (way.version or BY_HAND.get(self._filter, self._filter))()
             if way.groups is not None:
-                instance.groups = way.groups  # type: ignore[union-attr]
+                instance.groups = way.groups  # type: ignore[attr-defined]
         try:
             instance.enqueue(element.event)
         except (ValueError, ZeroDivisionError):

@@ -58,7 +58,8 @@ class Vector:
         return (dense or [])[index]
 
     def __iter__(self) -> Iterator[float]:
-        return iter(self[:])
+        values: list[float] = self[:]
+        return iter(values)
 
 
 def plain(type: DataType) -> DataType | None:

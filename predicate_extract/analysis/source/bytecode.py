@@ -18,6 +18,7 @@ from collections.abc import Hashable
 from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FunctionType
+from typing import cast
 
 from predicate_extract.analysis.source.decompile import FAILED, guesses
 
@@ -119,7 +120,7 @@ def _essence(constant: object) -> Hashable:
             return tuple, tuple(map(_essence, constant))
         case frozenset():
             return frozenset, frozenset(map(_essence, constant))
-    return type(constant), repr(constant)
+    return cast(Hashable, type(constant)), repr(constant)
 
 
 def _steps(code: CodeType) -> Hashable:
