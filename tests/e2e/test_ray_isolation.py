@@ -72,7 +72,7 @@ with RayFabric(["a"]) if sys.argv[1] == "fabric" else local_cluster(["a", "b"]) 
     sockets = [each.laddr for each in psutil.net_connections("unix") if "/session_" in each.laddr]
     stranger = subprocess.run(
         [sys.executable, "-c", {STRANGER!r}, ray.get_runtime_context().gcs_address],
-        env=before, capture_output=True, text=True,
+        env=before | {{"RAY_AUTH_MODE": "disabled"}}, capture_output=True, text=True,
     )
 after = {{name: value for name, value in os.environ.items() if before.get(name) != value}}
 print(json.dumps([listening, sockets, stranger.stderr, after]))

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from sketches_for_tests import HAS_SKETCHES
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
@@ -223,6 +224,8 @@ def test_the_program_with_ray_and_spark(wheel: Path, tmp_path: Path) -> None:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("extra", EXTRAS)
 def test_an_extra(wheel: Path, tmp_path: Path, extra: str) -> None:
+    if extra in ("sketches", "all") and not HAS_SKETCHES:
+        pytest.skip("datasketches has no wheel for this Python")
     fresh = Environment(tmp_path, wheel)
     fresh.run(f'uv pip install "$WHEEL[{extra}]"')
     for name in USES if extra == "all" else [extra]:

@@ -1,7 +1,7 @@
 """The source and the sink of `kafka://host:9092/topic`, on the client `confluent-kafka`.
 
 Options with a dot in their name go to librdkafka, except those that the guarantee depends on. The
-tests use Kafka 4.1 with one broker, Apicurio Registry 2.3, and the serializers of confluent-kafka.
+tests use Kafka 4.4 with one broker, Apicurio Registry 2.3, and the serializers of confluent-kafka.
 
 The source waits for a missing topic, and fails on a recreated or truncated one. It prefetches about
 16 MB, twice `queued.max.messages.kbytes`, and more of a compressed topic. It pauses a partition

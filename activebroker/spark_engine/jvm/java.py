@@ -56,7 +56,7 @@ def java_home() -> Path:
     if newest == OLDEST:
         raise JavaNotFound(
             f"PySpark 3.5 needs Java {OLDEST}, and no later one. Install it and put it on PATH or "
-            "set JAVA_HOME, or upgrade to PySpark 4.0 or later, which runs on the extra's own Java."
+            "set JAVA_HOME, or upgrade to PySpark 4.2 or later, which runs on the extra's own Java."
         )
     return _packaged(newest)
 
