@@ -11,6 +11,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from brokers_for_tests import until
 from next_release_for_tests import PROTOCOL, RELEASE, build
 from processes_for_tests import Programs
 
@@ -100,6 +101,7 @@ def test_nothing_is_lost_or_repeated(tmp_path):
         for name in NAMES:
             start(name)
         with ab.connect(join, key) as fabric:
+            until(lambda: len(fabric.brokers) == len(NAMES))  # each listens before it has joined
             readings = fabric.channel("readings", ab.Json)
             totals = readings.derive(Running, name="totals", at="atlanta", keep=True)
             totals.add_sink(tmp_path / "totals.jsonl", at="dallas")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 from functools import lru_cache
+from importlib.util import find_spec
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -350,7 +351,8 @@ def _operator(code: Code, version: int) -> Any:
     if code.variant:
         options["latest"] = Top(2, by="n", field="trace", where="gate >= 0")
         options["spread"], options["middle"] = Stddev("n"), Quantile("n", 0.5)
-        options["distinct"] = CountDistinct("trace", exact=False)
+        # That library has no wheel for Python 3.14.
+        options["distinct"] = CountDistinct("trace", exact=find_spec("datasketches") is None)
         options |= {"emit_every": TICK} if code.variant == "early" else {}
     options |= {"late": "event"} if code.late == "event" else {}
     return Aggregate(shape, where=_wanted(code.kind, version), partial=code.partial, **options)

@@ -85,7 +85,9 @@ def test_a_subscription_is_told_what_a_supplier_has_resent_for_others(first, res
         scene.supplier_returns(resends=False)
         scene.restart()
     both_return(scene, sink, first)
-    assert scene.outcome(sink) == (["4", "5"], [("consumer_away", "A", 0, 3)])
+    # In a run that it has missed altogether, other suppliers may have come and gone.
+    missed = ("", 0, None) if restarts_again else ("A", 0, 3)
+    assert scene.outcome(sink) == (["4", "5"], [("consumer_away", *missed)])
 
 
 def test_a_subscription_that_was_lost_before_a_restart_gets_no_thinned_events():
