@@ -1,6 +1,7 @@
 """A broker's data directory under another Python; only with `--rounds N`."""
 
 import json
+import subprocess
 import sys
 
 import pytest
@@ -121,3 +122,33 @@ def test_filters_wait_and_continue_with_their_states_when_they_are_deployed_agai
         program.line()
         made = json.loads(program.line())
     assert made == {"keyed": 111, "large": 111, "sharing": 111, "function": 100, "coded": 101}
+
+
+PIPELINE = """
+import sys
+import activebroker as ab
+from activebroker.windows import Aggregate, Count, Tumbling
+
+def shop(fabric):
+    towns = fabric.table("towns.jsonl", key="id")
+    sales = fabric.channel("sales", ab.Json).map(lambda sale: sale | towns[1], name="placed")
+    sales.derive(Aggregate(Tumbling(15), key="town", time="at", n=Count()), name="counts")
+
+first = int(sys.argv[1])
+with ab.Fabric(data="data") as fabric:
+    fabric.apply(shop)
+    counts = fabric.channel("counts").subscribe(timeout=60)
+    with fabric.channel("sales").supplier("till", keep=True) as till:
+        till.publish_batch([{"at": at} for at in range(first, first + 20)])
+        till.flush(60, acknowledged=True)
+    print(next(iter(counts)).content.n)
+"""
+
+
+def test_one_apply_restarts_a_pipeline_with_a_table_and_a_window(tmp_path):
+    theirs = "3.11" if sys.version_info[:2] != (3, 11) else "3.13"
+    (tmp_path / "towns.jsonl").write_text('{"id": 1, "town": "Bern"}\n')
+    (tmp_path / "shop.py").write_text(PIPELINE)
+    for python, first in (interpreter(theirs, tmp_path / "environment"), 0), (sys.executable, 20):
+        command = [python, "shop.py", str(first)]
+        assert subprocess.check_output(command, cwd=tmp_path, text=True) == "15\n"

@@ -101,7 +101,10 @@ def test_nothing_is_lost_or_repeated(tmp_path):
         for name in NAMES:
             start(name)
         with ab.connect(join, key) as fabric:
-            until(lambda: len(fabric.brokers) == len(NAMES))  # each listens before it has joined
+            # Each listens before it has joined.
+            until(
+                lambda: {*NAMES} <= {e["name"] for e in fabric.status()["members"]}, "all are there"
+            )
             readings = fabric.channel("readings", ab.Json)
             totals = readings.derive(Running, name="totals", at="atlanta", keep=True)
             totals.add_sink(tmp_path / "totals.jsonl", at="dallas")

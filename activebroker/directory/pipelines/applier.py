@@ -82,6 +82,7 @@ from activebroker.protocol.requests import (
     Derive,
     Move,
     ReadPipeline,
+    Reconfigure,
 )
 from activebroker.protocol.roles import FilterRole, SinkRole
 from activebroker.protocol.sources import AddSource, ChangeSource
@@ -132,6 +133,7 @@ class Applier:
         its upgrades, or the closing of its other steps."""
         requests: list[ChangeRequest] = [body]
         if isinstance(body, ApplyPipeline):
+            body = self._without_portable(body)
             upgraded = {each.channel for each in body.upgrades}
             known = (name for name in self.names(body) if name in self.context.graph.channels)
             is_repair = any(
@@ -141,6 +143,21 @@ class Applier:
             if held := loans.recall(self.context, self._cut_at_brokers(body)):
                 return held
         return next(filter(None, map(self.obstacle_of, requests)), None)
+
+    def _without_portable(self, body: ApplyPipeline) -> ApplyPipeline:
+        """Leave out the upgrades that only bring another Python to steps that run without it, such
+        as plain windows. They would wait for their neighbours, which this revision restarts."""
+
+        def is_portable(own: Reconfigure) -> bool:
+            return any(
+                each.envelope.python != own.envelope.python
+                and version_of(each.envelope).is_same(version_of(own.envelope))
+                and not any(step.stopped or step.recovery.is_waiting for step in each.steps)
+                for each in self._derived([own.channel])
+            )
+
+        needed = tuple(each for each in body.upgrades if not is_portable(each))
+        return replace(body, upgrades=needed) if needed else body
 
     def _cut_at_brokers(self, body: ApplyPipeline) -> list[Derived]:
         """The steps that small devices have to hand back before a revision: those that it changes,
@@ -182,7 +199,7 @@ class Applier:
     def apply(self, body: ApplyPipeline) -> Change[None]:
         """Apply the next revision of a pipeline. A repeated request is recognised by its token.
         Raises ApplyFailed, and the errors of the requests that it stands for."""
-        new, context = body.revision, self.context
+        body, new, context = self._without_portable(body), body.revision, self.context
         history = revisions.history(context, new.pipeline)
         for applied in (each for each in history if each.token == new.token):
             if new.finished and applied.finished:
@@ -313,13 +330,14 @@ class Applier:
         return name in self.sources.all or bool(self._derived([name]))
 
     def _resized(self, body: ApplyPipeline) -> list[tuple[Derived, Envelope]]:
-        """The tables that have yet to get another limit, each with its new envelope."""
+        """The tables that have yet to get another limit or Python, each with its new envelope."""
         return [
             (table, step.envelope)
             for step in (*body.revision.steps, *body.revision.table_steps)
             if step.name in body.resized and step.envelope is not None
             for table in self._derived([step.name])
             if table.envelope.table != step.envelope.table
+            or table.envelope.python != step.envelope.python
         ]
 
     def _in_cutover(
@@ -427,6 +445,7 @@ class Applier:
         channels = self._derived(each.channel for each in body.upgrades)
         restarts = all(
             version_of(each.envelope).is_same(version_of(own.envelope))
+            or each.envelope.python != own.envelope.python  # then no step can be repaired alone
             for own in body.upgrades
             for each in self._derived([own.channel])
         ) and all(any(map(self.upgrades.is_dormant, each.steps)) for each in channels)

@@ -534,7 +534,8 @@ def _tables_of(step: Step | None) -> list[str]:
 
 
 def _is_same(running: Envelope, new: Envelope, key: bytes) -> bool:
-    is_here = (running.python, running.lineage.modules) == (new.python, new.lineage.modules)
+    is_here = running.python == new.python or new.unites  # a union runs under any Python
+    is_here &= running.lineage.modules == new.lineage.modules
     return is_here and has_code_of(running, new, key)
 
 

@@ -38,8 +38,11 @@ def limit_of(step: Step) -> int:
 
 
 def resizing(membership: Membership, old: Step, new: Step) -> StepChange | None:
-    """The change of a table's limit, if any. Raises ApplyFailed if that would stop the table."""
+    """The change of a table's limit, or of the Python that its keeper is packed for, if any. Raises
+    ApplyFailed if that would stop the table."""
     if (was := limit_of(old)) == (now := limit_of(new)):
+        if old.envelope and new.envelope and old.envelope.python != new.envelope.python:
+            return StepChange("changed", "table", new.name, "for this Python, with its rows")
         return None
     if now < was:
         size = was

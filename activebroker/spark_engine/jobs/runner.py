@@ -48,7 +48,7 @@ from activebroker.spark_engine.jobs.job import (
 )
 from activebroker.spark_engine.jobs.rows import TASK, Layout
 from activebroker.spark_engine.jvm.gateway import ended, is_alive, is_remote
-from activebroker.spark_engine.jvm.session import require, session
+from activebroker.spark_engine.jvm.session import require, require_extra, session
 from activebroker.spark_engine.jvm.settings import setting, tasks_of
 from activebroker.spark_engine.jvm.versions import ARROW, require_version
 from activebroker.state.format import STORED
@@ -89,12 +89,13 @@ class SparkRunner:
         self._keyed = remembers(payload.cls, envelope)
         self._spark: SparkSession | None = None
         self._began = -LONGEST  # when the last job has started
-        require()
+        require_extra()
         require_version(
             ARROW,
             "A filter on Spark whose tasks cannot join the fabric, as in an embedded one,",
             "use a fabric with an address that the executors reach",
         )
+        require()
 
     def run(self, items: Sequence[Batch | str], context: RunContext = NO_CONTEXT) -> RunResult:
         """Take items in order: a batch, or the name of a supplier whose stream has ended."""

@@ -125,13 +125,17 @@ DIFFERENCES = [
     ({"n": 3}, {"n": 3.0}, False),
     ({"n|gt": 3}, {"n": "many"}, False),
     ({"ip|cidr": "10.0.0.0/8"}, {"ip": "10.example.org"}, False),
-    ({"ip|cidr": "::1/128"}, {"ip": "0:0:0:0:0:0:0:1"}, True),
     ({"ip|cidr": "10.0.0.0/8"}, {"ip": "::ffff:10.0.0.1"}, True),
     ({"at|hour": 9}, {"at": "2025-01-01T09:00:00+02:00"}, True),
     ({"at|week": 1}, {"at": "2025-01-01T09:00:00Z"}, True),
     ({"a": "tea"}, {"a": ["tea", "cake"]}, True),
     (["tea*cake"], {"a": "tea", "b": "cake"}, False),
 ]
+
+
+def test_an_ipv6_address_matches_in_its_long_form(tmp_path):
+    rules = ab.load_sigma(saved(tmp_path, own=rule({"ip|cidr": "::1/128"})), "none", cache=False)
+    assert set(on_a_fabric(rules, [{"ip": "0:0:0:0:0:0:0:1"}, {"ip": "::2"}])) == {("own", 0)}
 
 
 def test_the_listed_differences(tmp_path):

@@ -68,7 +68,7 @@ def aggregates(value, numbers=True, **options):
 
 
 def rows(results):
-    return [pytest.approx(dict(each)) for each in results]
+    return [{name: pytest.approx(value) for name, value in dict(e).items()} for e in results]
 
 
 def opaque(trade):

@@ -46,7 +46,7 @@ SECRETS = [
     "open(f'/proc/{other}/environ').read()",
     "open(f'/proc/{other}/maps').read()",
     "os.kill(other, 0)",
-    "os.close(os.pidfd_open(other))",
+    "call('syscall', 434, other, 0)",  # pidfd_open, which not every build of Python has
     "resource.prlimit(other, resource.RLIMIT_CORE)",
     "fcntl.fcntl(os.pipe()[0], fcntl.F_SETOWN, other)",
     "call('process_vm_readv', other, 0, 0, 0, 0, 0)",
