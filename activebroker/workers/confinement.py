@@ -13,6 +13,7 @@ import ctypes
 import os
 import sys
 import sysconfig
+import zoneinfo
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -24,7 +25,7 @@ from activebroker.filters.needs import Needs
 LEAST_ABI = 3  # of Landlock; before it, a file that can be read can be truncated
 SYSTEM = (
     *("/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib", "/etc/ld.so.cache"),
-    *("/usr/share/zoneinfo", "/etc/localtime", "/dev/urandom"),
+    *("/usr/share/zoneinfo", *zoneinfo.TZPATH, "/etc/localtime", "/dev/urandom"),
 )
 FOR_NETWORK = (
     *("/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/gai.conf", "/etc/services"),

@@ -55,7 +55,7 @@ def test_a_java_on_which_its_arrow_fails(version, tmp_path, monkeypatch):
     if version == 17:
         assert java_home() == home
         return
-    with pytest.raises(JavaNotFound, match=r"3\.5 needs Java 17.*PySpark 4\.0 or later"):
+    with pytest.raises(JavaNotFound, match=r"3\.5 needs Java 17.*PySpark 4\.2 or later"):
         java_home()
 
 

@@ -347,7 +347,7 @@ def test_a_stored_state_continues(name):
     assert resumed.evaluation.keys()
     # These sketches have no extremes to which an estimate could be limited.
     assert [*map(vars, resumed.all(rest).results)] == [
-        {k: pytest.approx(v, rel=0.0101) if k in ("low", "top") else v for k, v in vars(e).items()}
+        vars(e) | {k: pytest.approx(v, rel=0.0101) for k in ("low", "top") if (v := vars(e).get(k))}
         for e in wanted.all(rest).results
     ]
 
