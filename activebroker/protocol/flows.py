@@ -33,7 +33,7 @@ class Vouch(msgspec.Struct, frozen=True, array_like=True):
     released: Offsets = {}
     by_seq: bool = False  # offsets are sequence numbers
     # Another party accounts for what lies before `released`: a spool reports what it has dropped,
-    # and a filter at its suppliers may have had those events at another place.
+    # and a filter at its suppliers, or one that has moved, may have had those events elsewhere.
     is_accounted: bool = False
     is_restricted: bool = False  # by a member's right, so a gap names no supplier and no range
 

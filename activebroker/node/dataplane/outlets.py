@@ -683,7 +683,10 @@ def _resent_from(outlet: Outlet, spec: FlowSpec) -> Offset | None:
     not the outlet's own offset."""
     continuation = outlet.continuation
     began = continuation.before.get(spec.subscriber)
-    if not spec.rejoins or continuation.begins is None:
+    # A new subscription begins after all that is published again, as its flow will say.
+    is_new = spec.subscriber == f"inlet {spec.inlet}" and not (began or spec.served or spec.resumes)
+    is_new &= outlet.supplier is not None and not outlet.is_source
+    if not (spec.rejoins or is_new) or continuation.begins is None:
         return began if spec.stores else None  # a log takes it, even after its own recovery
     if began and not outlet.emitted.events:
         return began

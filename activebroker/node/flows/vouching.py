@@ -27,6 +27,8 @@ def vouch_for(outlet: Outlet, spec: FlowSpec) -> Vouch | None:
         since, released = (of_suppliers(offsets, [spec.supplier]) for offsets in (since, released))
     is_beside = feeds_stage(spec) and spec.target == spec.source and not spec.recovers
     is_accounted = outlet.reports_gaps or spec.at_suppliers or (outlet.is_source and is_beside)
+    # A filter's earlier place repeats its part. The next one has awaited this subscriber too.
+    is_accounted |= spec.resumes and spec.recovers and outlet.ended and outlet.supplier is None
     return Vouch(since, released, outlet.offset_kind.by_seq, is_accounted, bool(spec.right))
 
 
