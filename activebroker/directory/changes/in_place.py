@@ -9,7 +9,8 @@
 4. *Narrow.* Each step is sent only what its version wants.
 
 So the key groups of a filter take new code at one cut, and a failed migration changes none of them.
-Their merger has none of the filter's state, and changes after them, which shortens the pause.
+Their partitioner pauses only until they are prepared. It and their merger have none of the filter's
+state, and change afterwards: three short pauses instead of a long one.
 A `Cutover` also stores all states in one write, but restarts the stages, which pauses a filter many
 times as long (`benchmarks.state.many_keys` has both).
 """
@@ -95,15 +96,20 @@ def _carry_out(levels: list[list[InPlaceChange]]) -> Change[ChangeFailure | None
             return failure
         yield from last.release()
     # Users see the merger's envelope. While that is the old one, they can repeat the request.
-    failure = yield from _at_one_cut(levels[:-1], changes)
-    return failure or (yield from _at_one_cut(levels[-1:], changes))
+    partitioner = levels[0] if last.has_new_code and len(levels) == 3 else []
+    failure = yield from _at_one_cut(levels[:-1], changes, postponed=partitioner)
+    for level in filter(None, (partitioner, levels[-1])):
+        failure = failure or (yield from _at_one_cut([level], changes))
+    return failure
 
 
 def _at_one_cut(
-    levels: list[list[InPlaceChange]], whole: list[InPlaceChange]
+    levels: list[list[InPlaceChange]],
+    whole: list[InPlaceChange],
+    postponed: Sequence[InPlaceChange] = (),
 ) -> Change[ChangeFailure | None]:
-    """Prepare the changes level by level, and then take them all. `whole` has all changes of the
-    request."""
+    """Prepare the changes level by level, and then take them all, except that the `postponed`
+    continue unchanged. `whole` has all changes of the request."""
 
     def failure_of(
         changes: list[InPlaceChange], failures: Sequence[ChangeFailure | None]
@@ -118,7 +124,8 @@ def _at_one_cut(
     for level in levels if changes[0].has_new_code else ():
         if failure := failure_of(level, (yield from together(e.prepare() for e in level))):
             return failure
-    return failure_of(changes, (yield from together(change.take() for change in changes)))
+    ends = (change.release() if change in postponed else change.take() for change in changes)
+    return failure_of(changes, (yield from together(ends)))
 
 
 def _end(changes: list[InPlaceChange]) -> Change[None]:

@@ -25,7 +25,7 @@ from activebroker.directory.devices import device_filters, devices
 from activebroker.directory.devices.histories import past_of, warn_of_unspooled
 from activebroker.directory.devices.silence import check_is_silent
 from activebroker.directory.durability import rollback
-from activebroker.directory.logs.numbered_batches import note_attempt
+from activebroker.directory.logs.numbered_batches import note_attempt, stream_completed
 from activebroker.directory.logs.replays import gather_shards, start_replays
 from activebroker.directory.logs.required_logs import log_notices, logs_of
 from activebroker.directory.placement.at_supplier import SupplierPlacement
@@ -307,6 +307,7 @@ class Channels:
                 devices.released(self._context, channel, body.supplier)
             if own is not None and not body.keep and body.supplier in channel.former:
                 channel.complete[body.supplier] = None
+                stream_completed(self._context, channel, body.supplier, own.node)
                 missed_ends.stream_ended(self._context, channel, own)
                 devices.ended(self._context, channel, body.supplier)
         return None

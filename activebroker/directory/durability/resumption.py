@@ -14,6 +14,7 @@ from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, PROGRAM_RETURN_TIM
 from activebroker.directory.devices import devices
 from activebroker.directory.durability import rollback
 from activebroker.directory.durability.restoration import restore
+from activebroker.directory.logs.numbered_batches import report_lost_states
 from activebroker.directory.placement.leases import Leases
 from activebroker.directory.pushdown.demand import demand
 from activebroker.directory.recovery.scheduler import RecoveryScheduler
@@ -77,6 +78,7 @@ class Resumption:
                 self._routing.resuming.add(channel.name)
                 continue
             self._leases.orphan(channel)
+            report_lost_states(self._context, channel)
             if inlets:
                 channel.recovery.consumers.are_awaited, self._awaited[channel] = True, inlets
                 channel.recovery.consumers.expected = tuple(inlets)

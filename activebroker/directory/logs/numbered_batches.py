@@ -124,15 +124,34 @@ def note_attempt(context: DirectoryContext, root: Root, outlet: PlacedOutlet) ->
 def _note_holder(
     context: DirectoryContext, channel: Derived, name: str, process: tuple[str, int]
 ) -> bool:
-    """Record a process that gets a batch; return whether its filter may have an earlier state. The
-    end of a stream clears the state only in the process that publishes it."""
-    root, value = channel.root, context.records.of(STATE_HOLDERS, channel.name).get(name)
-    cleared = root.former.get(name) if name in root.complete else None
-    known = [] if value is None else decoding.decode(value, type=list[tuple[str, int]])
-    holders = {each for each in known if each[0] != cleared and each[0] in context.members}
+    """Record a process that gets a batch; return whether its filter may have an earlier state."""
+    holders = {each for each in _holders(context, channel, name) if each[0] in context.members}
     value = msgspec.msgpack.encode(sorted({e for e in holders if e[0] != process[0]} | {process}))
     context.records.put(STATE_HOLDERS, channel.name, name, value)
     return process in holders
+
+
+def stream_completed(context: DirectoryContext, root: Root, name: str, node: str) -> None:
+    """Record that the end of a stream has cleared the states in the process that published it."""
+    for channel in context.graph.below(root):
+        if known := _holders(context, channel, name):
+            others = msgspec.msgpack.encode([each for each in known if each[0] != node])
+            context.records.put(STATE_HOLDERS, channel.name, name, others)
+
+
+def report_lost_states(context: DirectoryContext, channel: Derived) -> None:
+    """After a restart, report the results that a filter at the suppliers has held back between
+    batches. No supplier is open then, so none reports that itself."""
+    if (findings := channel.envelope.findings) and findings.defers:
+        for name in list(context.records.of(STATE_HOLDERS, channel.name)):
+            if _holders(context, channel, name):
+                gaps.report(context, channel, Cause.STATE_LOST, name)
+                context.records.delete(STATE_HOLDERS, channel.name, name)
+
+
+def _holders(context: DirectoryContext, channel: Derived, name: str) -> list[tuple[str, int]]:
+    value = context.records.of(STATE_HOLDERS, channel.name).get(name)
+    return [] if value is None else decoding.decode(value, type=list[tuple[str, int]])
 
 
 def _takers(context: DirectoryContext, channel: Channel) -> list[Derived]:

@@ -86,6 +86,7 @@ class StageOperator:
     is_plain = False  # shared streams could take its rows past it: see `folds.py`
     needs_loading = True  # by the driver, before its stage starts
     ends_with_input = False  # and not only with its channel
+    prepares_early = False  # new code, before its subscribers have acknowledged its output
 
     # --- when its stage opens, or its filter changes --------------------------------------------
 
@@ -409,6 +410,7 @@ class PartitionerOperator(RunnerOperator):
 
     # The key groups share a piece, and each has a fixed cost for it.
     sizing = Sizing(most=3 * WORK_BYTES)
+    prepares_early = True  # see `KeyGroupOperator`
     _may_call = False
 
     def __init__(self, spec: StageSpec, envelope: Envelope, role: roles.PartRole) -> None:
@@ -453,6 +455,7 @@ class KeyGroupOperator(RunnerOperator):
     with the group's number."""
 
     takes_parcels = True
+    prepares_early = True  # its merger has just rehearsed, so its subscribers are not stuck
     # Else the group with the smallest share of a round would shrink the next.
     sizing = Sizing(growth=GROWTH)
 

@@ -109,7 +109,7 @@ def carry_out(
         case Mark():
             stage.marks.last = order
         case ChangeStage():
-            how = order.after, order.passed, order.prepares
+            how = order.after, order.passed, order.prepares, stage.operator.prepares_early
             change = stage.changer.request(order.change, order.envelope, *how)
             change.forgone, change.branches = frozenset(order.forgone), order.branches
             change.pauses, change.donor, change.drains = order.pauses, order.donor, order.drains

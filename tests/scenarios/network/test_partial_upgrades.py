@@ -70,7 +70,7 @@ class HalfUpgraded(Scene):
         self.net.kill("dallas")
         self.net.run_until(lambda: answer.done)
         self.net.run_for(FOUND_LOST)
-        assert answer.error.cause == Cause.PARTLY_DONE
+        assert answer.error.cause == (Cause.TIMEOUT if moves_all else Cause.PARTLY_DONE)
         assert [each.envelope.lineage.number for each in groups] == [0 if moves_all else 1, 0]
         self.pay()
 
@@ -134,11 +134,10 @@ def test_an_upgrade_without_a_migration_can_be_taken_back():
     scene.check()
 
 
-def test_an_upgrade_that_only_the_partitioner_has_taken_holds_up_only_parameters():
+def test_an_upgrade_that_no_key_group_has_taken_changes_nothing():
     scene = HalfUpgraded(Cents, to_cents, moves_all=True)
-    assert scene.ask("west", DescribeFilter("y")).dormant
-    with pytest.raises(ReconfigurationFailed, match="First repeat the upgrade to Cents"):
-        scene.ask("west", CHANGES["parameters"](scene))
+    assert not scene.ask("west", DescribeFilter("y")).dormant
+    assert {each.envelope.name for each in scene.derived("y").steps} == {"Dollars"}
     scene.ask("west", scene.upgrade(Pennies, to_cents))
     scene.check()
 

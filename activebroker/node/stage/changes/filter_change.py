@@ -65,6 +65,7 @@ class FilterChange:
         self.branches: dict[str, tuple[Envelope, Envelope]] = {}
         self.pauses = self.drains = False
         self.donor = 0
+        self.is_early = self.has_hurried = False  # see `StageOperator.prepares_early`
         self.is_reached = False  # the filter has come to the point of the change
         self._after = dict(after)
         self._ending = ending
@@ -168,12 +169,14 @@ class FilterChanger(StageActivity):
         after: dict[int, Offsets],
         passed: Offsets,
         prepares: bool = False,
+        prepares_early: bool = False,
     ) -> FilterChange:
         """Begin a change to another filter, which takes effect after these events; see
         `ChangeStage`."""
         others = frozenset(f.id for f in self._inlet.flows.values() if f.outlet not in after)
         self.change = FilterChange(id, envelope, after, passed, others, self._inbox.items, prepares)
-        if envelope is not None:
+        self.change.is_early = prepares and prepares_early
+        if envelope is not None and not self.change.is_early:
             # It waits for the checkpoint under way, and that for those of all filters below.
             self._checkpointer.hurry({})
         return self.change
@@ -218,11 +221,15 @@ class FilterChanger(StageActivity):
         """Return the driver's job for the change, if that is due. Call this between two items.
 
         The checkpoints of a stage that `commits` contain its output, so its change waits for no
-        subscriber.
+        subscriber. Nor does an early preparation.
         """
         if (change := self.change) is None:
             return None
         checkpointer = self._checkpointer
+        if change.is_early:  # it causes no checkpoint, which would be in its way, but may meet one
+            if checkpointer.is_unavailable and not change.has_hurried:
+                checkpointer.hurry({})
+            change.has_hurried = checkpointer.is_unavailable
         position = checkpointer.inputs, self._inlet.flows, self._inbox.items
         if change.envelope is None:
             if self._scheduler.allows(StageTask.BARRIER) and change.due(*position):
@@ -236,10 +243,13 @@ class FilterChanger(StageActivity):
         if change.awaits_repeats(self._outlet, suppliers) or not change.due(*position):
             return None
         awaits_output = change.pauses or commits or self._recovery.spooled
+        awaits_output |= change.is_early
         change.is_reached = change.drains or not awaits_output
         if self.awaits_subscribers:
             checkpointer.hurry({})
             return None
+        if change.is_early and not checkpointer.schedule.leads:  # else its groups prepare next
+            checkpointer.hurry({})  # the checkpoint with the new code will wait for its subscribers
         checkpointer.go_past(change.passed)
         if not change.pauses:
             return self._work(change)

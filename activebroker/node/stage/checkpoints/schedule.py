@@ -49,7 +49,7 @@ class CheckpointSchedule:
         aligns = spec.envelope is not None and spec.envelope.alignment is not None
         self._least = COSTLY_BYTES if aligns or terms.is_costly else CHECKPOINT_BYTES
         self._on_columns = spec.envelope is not None and spec.envelope.on_columns
-        self._leads = False  # see `lead_subscribers`
+        self.leads = False  # see `lead_subscribers`
         self._took = 0.0  # seconds, of the last snapshot
         self._is_slow = False
         self._rarity = 1.0
@@ -59,7 +59,7 @@ class CheckpointSchedule:
         """Make each urgent checkpoint ask the subscribers for their acknowledgements at once. A
         partitioner needs that: each key group gets only a share of the bytes, so the suppliers
         would run out of credit before the groups' checkpoints are due."""
-        self._leads, self._least = True, COSTLY_BYTES
+        self.leads, self._least = True, COSTLY_BYTES
 
     def count_input(self, nbytes: int) -> None:
         self.uncovered += nbytes or 1
@@ -100,7 +100,7 @@ class CheckpointSchedule:
             return True
         if self._ticks >= self._rarity * CHECKPOINT_TICKS and not self._trickles:
             return True
-        if (self._on_columns or self._is_slow) and not self._leads and self._rarity >= 1:
+        if (self._on_columns or self._is_slow) and not self.leads and self._rarity >= 1:
             return self.uncovered >= RARE_BYTES
         return self.uncovered >= max(self._least, self._rarity * CHECKPOINT_BYTES)
 
@@ -120,7 +120,7 @@ class CheckpointSchedule:
     def hurries_subscribers(self, is_change: bool) -> bool:
         """Whether the checkpoint being taken asks for acknowledgements: see `lead_subscribers`."""
         is_urgent = self.is_urged or self._is_soon or is_change or self.uncovered >= self._least
-        return self._leads and is_urgent
+        return self.leads and is_urgent
 
     def restart(self) -> None:
         """Count from zero, since a checkpoint was taken."""
