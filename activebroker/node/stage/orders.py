@@ -111,6 +111,8 @@ def carry_out(
         case ChangeStage():
             how = order.after, order.passed, order.prepares, stage.operator.prepares_early
             change = stage.changer.request(order.change, order.envelope, *how)
+            if order.envelope is not None:
+                stage.output.hurry()
             change.forgone, change.branches = frozenset(order.forgone), order.branches
             change.pauses, change.donor, change.drains = order.pauses, order.donor, order.drains
         case KeepStage(_, number):

@@ -41,6 +41,10 @@ class CommitPace:
             self.due = -math.inf if self._free else (now // INTERVAL + 1) * INTERVAL
         self._last = now
 
+    def suspend(self) -> None:
+        """Let the present output and the next commits go without a wait."""
+        self.due, self._free = -math.inf, max(self._free, BURST)
+
     def committed(self) -> None:
         """Note that a checkpoint is taken for the output so far."""
         has_gathered, self._first = self._last - self._first > PROMPT, math.inf

@@ -88,6 +88,9 @@ class OutputCommit(OutputPolicy):
                 batch = load(registry.resolve(output.type), output.supplier, output.buffers)
                 self.unsent.append(Chunk(batch, upto=output.upto))
 
+    def hurry(self) -> None:
+        self._pace.suspend()
+
     def tend(self, now: float) -> float | None:
         due = self._pace.due
         if self._is_untimed and self.replica is None and self._checkpointer.recovery.is_durable:

@@ -36,6 +36,9 @@ class OutputPolicy(StageActivity):
         """Take the output of a run, and its update of shared objects."""
         self.emit(items)
 
+    def hurry(self) -> None:
+        """Let no output wait for more for a while, since a change of the filter delays it too."""
+
     def tend(self, now: float) -> float | None:
         """Note the time before a step. Returns the seconds for a new timer, after which held output
         stops waiting for more; None if no timer has to be set."""
