@@ -99,5 +99,5 @@ class StreamNames:
 
     def __array__(self, dtype: Any = None, copy: Any = None) -> npt.NDArray[Any]:
         if len(names := self.events.streams) == 1:
-            return np.asarray(names.repeat(len(self.indices)))
-        return names[self.events.locate(self.indices)[0]]
+            return names.repeat(len(self.indices))
+        return np.asarray(names[self.events.locate(self.indices)[0]])
