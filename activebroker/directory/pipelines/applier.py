@@ -149,7 +149,7 @@ class Applier:
         as plain windows. They would wait for their neighbours, which this revision restarts."""
 
         def is_portable(own: Reconfigure) -> bool:
-            return any(
+            return not own.envelope.lineage.migration and any(
                 each.envelope.python != own.envelope.python
                 and version_of(each.envelope).is_same(version_of(own.envelope))
                 and not any(step.stopped or step.recovery.is_waiting for step in each.steps)
