@@ -7,7 +7,7 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <flink>2.4.0</flink>
+    <flink>2.3.0</flink>
   </properties>
   <dependencies>
     <dependency>
