@@ -13,6 +13,7 @@ import errno
 import json
 import logging
 import os
+import shutil
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -45,6 +46,7 @@ log = logging.getLogger("activebroker.device")
 T = TypeVar("T")
 OVERHEAD = 32  # bytes that an event takes beside its JSON
 MOST_STALE = 300  # bytes of acknowledged events that wait for the next write to their page
+WAL_ROOM = 256 << 10  # bytes of the reserve that the WAL keeps once the disk has been full
 MOST_REFUSED = 100  # records that are kept for each supplier
 _BYTES = f"coalesce(sum(length(CAST(content AS BLOB)) + {OVERHEAD}), 0)"
 
@@ -84,6 +86,7 @@ class Spool:
         self.path = Path(path)
         self.lanes: dict[tuple[str, str], Lane] = {}  # by channel and name
         self._is_synced = self._is_damaged = self._is_open = False
+        self._wal = Path(f"{os.path.realpath(path)}-wal")  # beside the target of a symbolic link
         with ExitStack() as opened, self._errors():
             self.path.parent.mkdir(parents=True, exist_ok=True)
             self._reserve = Reserve(self.path)
@@ -101,6 +104,8 @@ class Spool:
                 raise
             except (ValueError, TypeError, LookupError) as error:  # SQLite checks no values
                 raise self._damage(error) from error
+            if shutil.disk_usage(self._wal.parent).free < WAL_ROOM:  # each run has a new WAL
+                self._spend_reserve()
             opened.pop_all()
         self._is_open = True
         self._reserve.fill()
@@ -128,8 +133,6 @@ class Spool:
                 if is_new:
                     self.note("id", os.urandom(12).hex())
                     self.note("device", device)
-        file = self._one("SELECT CAST(file AS BLOB) FROM pragma_database_list")
-        self._wal = Path(f"{os.fsdecode(file)}-wal")  # beside the target of a symbolic link
         self._page_bytes: int = self._one("PRAGMA page_size")
         self.id: str = self.noted("id")
         if (owner := self.noted("device")) != device:
@@ -223,13 +226,23 @@ class Spool:
         try:
             return self.attempt(write)
         except DiskFull:
-            self._reserve.spend()
             try:
-                with suppress(DiskFull):
-                    self.run("PRAGMA wal_checkpoint(RESTART)")
+                self._spend_reserve()
                 return self.attempt(write)
             finally:
                 self._reserve.fill()
+
+    def _spend_reserve(self) -> None:
+        """Free the reserve, and give the WAL room for the writes that drain the spool.
+
+        Another program can take the reserve each time that it is freed, but not the WAL's room.
+        SQLite ignores what follows the last frame, and writes over it.
+        """
+        self._reserve.spend()
+        with suppress(DiskFull):
+            self.run("PRAGMA wal_checkpoint(RESTART)")
+        with suppress(OSError), self._wal.open("r+b", buffering=0) as wal:
+            wal.write(os.urandom(max(0, WAL_ROOM - wal.seek(0, os.SEEK_END))))
 
     def check_room(self) -> None:
         """Raise DiskFull while new events would use up the space of the reserve."""

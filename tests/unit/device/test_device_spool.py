@@ -205,6 +205,8 @@ with ab.Fabric(["hub"], http=ab.Http("127.0.0.1:0", key=key)) as hub:
     got = hub.channel("readings", ab.Json).derive(Count).subscribe(timeout=60)
     with Device(hub.url, key, **options) as device:
         pump = device.supplier("readings")
+        reserve = device._spool._reserve  # from now on, the other program wins each race for it
+        reserve.spend = lambda spend=reserve.spend: (spend(), fill())
         for n, event in zip(range(pump.published), got):
             assert event.content["n"] == n + 1
             fill()
