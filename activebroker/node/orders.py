@@ -247,7 +247,7 @@ class Orders:
                 self._plane.blocks.put(blocks)
                 if stage is not None and stage.state is StageState.SNAPSHOTTING:
                     stage.driver_answered(answer)
-                    self._stages.holds.taken(stage)
+                    self._stages.holds.taken(stage, blocks)
                 else:
                     self._moves.captured(stage_id, state)
             case StateFailed(stage_id, failures, refused=True) if stage is not None:
@@ -259,11 +259,12 @@ class Orders:
                 if stage.driver_answered(answer):
                     self._report_lost_state(stage)
             case StageChanged() if stage is not None:
-                self._stages.migrations.drop(answer.stage)
+                migrations = self._stages.migrations
+                (migrations.forget if answer.error is None else migrations.drop)(answer.stage)
                 self._plane.blocks.put(answer.blocks)
                 if stage.driver_answered(answer):
                     self._stages.runs.add(stage)
-                    self._stages.holds.taken(stage)
+                    self._stages.holds.taken(stage, answer.blocks)
         self._plane.touch(answer.stage)
 
     # --- inside -------------------------------------------------------------------------------

@@ -14,7 +14,8 @@ class FetchBlock(Message, frozen=True):
 
 
 class Block(Message, frozen=True):
-    """Its bytes follow in one buffer; none does if the sender lacks it."""
+    """Its bytes follow in one buffer; none does if the sender lacks it. The directory's node also
+    takes it unasked, and holds it until the sender's next `HoldBlocks`."""
 
     name: str
 

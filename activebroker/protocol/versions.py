@@ -47,6 +47,8 @@ PLACEMENT = 31  # from which a pipeline may place itself, and a step may run in 
 
 CHAINS = 31  # from which small devices run maps, windows and chains of steps
 
+UNASKED_BLOCKS = 31  # from which the directory's node takes blocks that it has not asked for
+
 VIEWS = 31  # from which a table's keeper feeds the steps of views
 
 

@@ -178,11 +178,14 @@ class States:
         return other
 
     def take(
-        self, snapshot: Callable[[], dict[str, bytes]], known: Collection[str], last: bool = False
+        self,
+        snapshot: Callable[[], dict[str, bytes]],
+        known: Collection[str],
+        is_awaited: bool = False,
     ) -> Taken:
-        """Take a snapshot, which may reuse the blocks that are `known`. The `last` snapshot before
-        a move skips compaction, to be quick. Raises what `snapshot` raises."""
-        writing = SnapshotWriter(known, self._names, self._size, cleans=not last)
+        """Take a snapshot, which may reuse the blocks that are `known`. One that `is_awaited`, by a
+        move or an upgrade, skips compaction. Raises what `snapshot` raises."""
+        writing = SnapshotWriter(known, self._names, self._size, cleans=not is_awaited)
         writing.avoids_blocks = self._avoids_blocks
         with set_to(WRITING, writing):
             snapshots = snapshot()

@@ -303,7 +303,7 @@ class EntryCache(Mapping[Any, Any]):
     def lent(self, upgrade: Upgrade) -> tuple[Any, ...]:
         """Reduce the cache for the pickle of an upgrade. That pickle has only the entries that may
         share an object with the rest of the state."""
-        self.flush()
+        self.flush(compacts=False)  # the filter pauses meanwhile
         upgrade.caches.append(self)
         keys = [*{**self._residents.homes, **dict.fromkeys(self._reachable(list(self.data)))}]
         entries = list(zip(keys, self._roots(keys), strict=True))

@@ -166,7 +166,10 @@ class StateStore:
             self._continue(merge)
         while credit and (inputs := self._to_merge(live, is_read)):
             output = SortedRun(sum(map(len, inputs)))
-            self._merges.append(merge := _Merge(inputs, output, inputs != self._runs, credit))
+            # A large merge saves up for its first step, or one key would rewrite several blocks.
+            step = self._scratch.block_bytes
+            own = credit - step if sum(run.nbytes for run in inputs) > step else credit
+            self._merges.append(merge := _Merge(inputs, output, inputs != self._runs, own))
             self._runs.append(output)
             self._continue(merge)
 

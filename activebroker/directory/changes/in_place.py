@@ -91,12 +91,13 @@ def _carry_out(levels: list[list[InPlaceChange]]) -> Change[ChangeFailure | None
     *others, last = changes
     if not (others and last.step.key_groups):
         return (yield from _at_one_cut(levels, changes))
-    if last.has_new_code:  # a rehearsal, so that code which it cannot load changes no key group
-        if failure := (yield from last.prepare()):
-            return failure
-        yield from last.release()
-    # Users see the merger's envelope. While that is the old one, they can repeat the request.
     partitioner = levels[0] if last.has_new_code and len(levels) == 3 else []
+    # A rehearsal, so that code which these cannot load changes no key group.
+    for change in (*partitioner, last) if last.has_new_code else ():
+        if failure := (yield from change.prepare()):
+            return failure
+        yield from change.release()
+    # Users see the merger's envelope. While that is the old one, they can repeat the request.
     failure = yield from _at_one_cut(levels[:-1], changes, postponed=partitioner)
     for level in filter(None, (partitioner, levels[-1])):
         failure = failure or (yield from _at_one_cut([level], changes))
@@ -109,7 +110,7 @@ def _at_one_cut(
     postponed: Sequence[InPlaceChange] = (),
 ) -> Change[ChangeFailure | None]:
     """Prepare the changes level by level, and then take them all, except that the `postponed`
-    continue unchanged. `whole` has all changes of the request."""
+    only pause meanwhile. `whole` has all changes of the request."""
 
     def failure_of(
         changes: list[InPlaceChange], failures: Sequence[ChangeFailure | None]
@@ -122,7 +123,8 @@ def _at_one_cut(
 
     changes = [change for level in levels for change in level]
     for level in levels if changes[0].has_new_code else ():
-        if failure := failure_of(level, (yield from together(e.prepare() for e in level))):
+        prepared = (change.prepare(only_pauses=change in postponed) for change in level)
+        if failure := failure_of(level, (yield from together(prepared))):
             return failure
     ends = (change.release() if change in postponed else change.take() for change in changes)
     return failure_of(changes, (yield from together(ends)))
@@ -172,13 +174,16 @@ class InPlaceChange:
             yield from pushdown.widen(counter)
         return True
 
-    def prepare(self) -> Change[ChangeFailure | None]:
+    def prepare(self, only_pauses: bool = False) -> Change[ChangeFailure | None]:
         """Have all stages pause, and prepare the new code. Returns what went wrong, or None."""
         if (whole := (yield from self._orders())) is None:
             return SILENT_SOURCE
-        step, orders = self.step, whole
+        step = self.step
+        if only_pauses:  # a stage prepares the code that it has at once
+            whole = [(node, replace(order, envelope=step.envelope)) for node, order in whole]
+        orders, envelope = whole, step.envelope if only_pauses else self._next.envelope
         if (old := step.envelope).several:
-            new, delta = difference(self._next.envelope, old.signature, digests_of(old))
+            new, delta = difference(envelope, old.signature, digests_of(old))
             orders = [(node, replace(order, envelope=new, delta=delta)) for node, order in whole]
         self._asked = orders
         answers = list((yield from self._ask_to_prepare(orders)))

@@ -25,6 +25,11 @@ Key = tuple[str | int, ...]  # of a hold: its purpose, and whom it is for
 Arrived = Callable[[bool], None]  # is called with whether all blocks are here
 
 
+def unasked_from(peer: str) -> Key:
+    """Return the key of the hold on the blocks that a peer has sent ahead of its `HoldBlocks`."""
+    return "peer", -1, peer
+
+
 @dataclass(slots=True)
 class _Fetch:
     """A hold that waits for blocks."""
@@ -104,6 +109,11 @@ class Blocks:
             else:
                 self._refused(name)
                 self._go_on()
+        elif len(buffers) == 1 and source != self._context.here == self._context.directory:
+            self.hold(key := unasked_from(source), (*self.holds.get(key, ()), name))
+            if self.lacks(name):
+                self.received += len(buffers[0])
+                self.put({name: buffers[0]}, packed=True)
 
     def driver_answered(self, answer: BlockStored | BlockRead) -> None:
         match answer:

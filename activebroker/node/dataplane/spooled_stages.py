@@ -172,7 +172,7 @@ class SpooledStages(dict[int, _Spooled]):
         stage = self._plane.stages[answer.stage]
         self._plane.blocks.put(answer.blocks)
         stage.progress.snapshot.blocks = blocks_of(answer.state)
-        self._holds.taken(stage)
+        self._holds.taken(stage, answer.blocks)
         del self[answer.stage].steps[0]
         self.restored(answer.stage)
         return None

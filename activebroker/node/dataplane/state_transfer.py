@@ -6,7 +6,7 @@ stage's own node need not keep them, and the next snapshot makes only those that
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from msgspec.msgpack import encode
@@ -14,18 +14,21 @@ from msgspec.structs import replace
 
 from activebroker.core.errors import FilterStopped, ProtocolError, flatten
 from activebroker.core.names import member_of
+from activebroker.node.blocks.block_cache import unasked_from
 from activebroker.node.blocks.block_compression import pack
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.effects import CancelTimer, ReadAhead, RestoreStage, SetTimer
 from activebroker.node.inputs import StateRead
 from activebroker.node.stage.stage import Stage
-from activebroker.protocol.blocks import BlocksHeld, HoldBlocks, blocks_of
+from activebroker.protocol.blocks import Block, BlocksHeld, HoldBlocks, blocks_of
 from activebroker.protocol.messages import CheckpointTaken
 from activebroker.protocol.orders import CopyAhead
 from activebroker.protocol.saved_output import in_block, without_buffers
+from activebroker.protocol.versions import UNASKED_BLOCKS
 from derivation.protocol import State
 
 AHEAD = 30.0  # seconds for which what was copied ahead waits for its move, or for another attempt
+UNASKED = 64 << 10  # bytes of new blocks that are not worth the round trip in which to ask for them
 
 
 class BlockHolds:
@@ -36,18 +39,40 @@ class BlockHolds:
         self._context = plane.context
         self._blocks = plane.blocks
         self._holds = 0  # that were asked for
-        self.held: dict[int, None] = {}  # stages for which the directory's node holds blocks
+        # The stages for which the directory's node holds blocks, and those that it surely has.
+        self.held: dict[int, frozenset[str]] = {}
         self.copying: dict[str, Callable[[], None]] = {}  # by channel: called when it has been read
 
     # --- at a stage's node --------------------------------------------------------------------
 
-    def taken(self, stage: Stage) -> None:
+    def taken(self, stage: Stage, new: Mapping[str, bytes]) -> None:
         """Hold the blocks of a stage's new checkpoint: here for a stage at a device, otherwise also
-        at the directory's node."""
+        at the directory's node.
+
+        If that node has all but a few `new` bytes, these are sent unasked, and the checkpoint
+        follows them without waiting for an answer.
+        """
+        id, snapshot, context = stage.spec.id, stage.progress.snapshot, self._context
         if stage.spec.spooled:
-            self._blocks.hold(("stage", stage.spec.id), stage.progress.snapshot.blocks)
+            self._blocks.hold(("stage", id), snapshot.blocks)
+        elif self._may_send_unasked(stage, new):
+            for name, block in new.items():
+                context.send(context.directory, Block(name), (pack(block),))
+            self._blocks.hold(("stage", id), snapshot.blocks)
+            self._hold_there(id, snapshot.blocks)
+            self.held[id], snapshot.unheld = frozenset(snapshot.blocks), 0
         else:
             self.offer(stage)
+
+    def _may_send_unasked(self, stage: Stage, new: Mapping[str, bytes]) -> bool:
+        context, there = self._context, self.held.get(stage.spec.id)
+        return (
+            bool(there and stage.progress.snapshot.blocks)
+            and context.here != context.directory
+            and context.protocol(context.directory) >= UNASKED_BLOCKS
+            and sum(map(len, new.values())) <= UNASKED
+            and all(name in new or name in (there or ()) for name in stage.progress.snapshot.blocks)
+        )
 
     def withdraw(self, stage: Stage) -> None:
         stage.progress.snapshot.unheld = 0
@@ -79,6 +104,7 @@ class BlockHolds:
         if stage is not None and stage.progress.snapshot.unheld == body.number != 0:
             if body.all:
                 stage.progress.snapshot.unheld = 0
+                self.held[body.stage] = frozenset(stage.progress.snapshot.blocks)
             else:
                 self._stop(stage, "saved")
             self._plane.touch(body.stage)
@@ -123,7 +149,7 @@ class BlockHolds:
 
     def _hold_there(self, id: int, names: tuple[str, ...], number: int = 0) -> None:
         if names:
-            self.held[id] = None
+            self.held[id] = frozenset()
         else:
             del self.held[id]
         self._context.send(self._context.directory, HoldBlocks(id, names, number), ())
@@ -179,6 +205,7 @@ class BlockHolds:
                 self._context.send(peer, BlocksHeld(body.stage, body.number, complete), ())
 
         self._blocks.fetch(("peer", body.stage, peer), body.names, [peer], arrived)
+        self._blocks.release(unasked_from(peer))
 
     def with_output(self, body: CheckpointTaken, name: str, block: Any) -> CheckpointTaken:
         """Store the block of output that has come with a checkpoint, and return the message with a

@@ -379,8 +379,10 @@ class Executor:
                 return self._restore(runner, state)
             case SnapshotStage():
                 return self._snapshot(runner, work)
+            case ChangeFilter(prepares=True) if work.envelope == self.spec.envelope:
+                return [StageChanged(stage, {})]
             case ChangeFilter() if self.spec.inherits and work.envelope == self.spec.envelope:
-                return [StageChanged(stage, {}) if work.prepares else self._divide(runner, work)]
+                return [self._divide(runner, work)]
             case ChangeFilter(target=target) if target:
                 return [self._donate(runner, work)]
             case ChangeFilter(prepares=True):
@@ -543,7 +545,9 @@ class Executor:
                 runner.reconfigure(payload, after)
             _note_unwanted(runner, before, work)
             known = set(work.known)
-            return self._states.take(runner.snapshot, known) if work.saves else Taken({}, {})
+            if not work.saves:
+                return Taken({}, {})
+            return self._states.take(runner.snapshot, known, is_awaited=True)
 
         return self._during(succeed)
 

@@ -189,6 +189,8 @@ class Supervisor:
                 return self._migrate(work)
             if isinstance(work, ChangeFilter) and work.target:
                 return self._donate(work)
+            if isinstance(work, ChangeFilter) and work.prepares and envelope == self._envelope:
+                return [StageChanged(work.stage, {})]
             if envelope.transform and (done := self._transformed(work)) is not None:
                 return [done]
             if isinstance(work, RunStage) and self._seated is envelope:

@@ -11,6 +11,7 @@ from plane_for_tests import Parts
 from activebroker.core.errors import ProtocolError
 from activebroker.node.blocks.block_cache import AT_ONCE
 from activebroker.node.blocks.block_compression import pack, unpack
+from activebroker.node.dataplane.state_transfer import BlockHolds
 from activebroker.node.effects import DropBlocks, ReadBlock, StoreBlock
 from activebroker.node.execution.block_store import StageBlocks
 from activebroker.protocol.blocks import Block, FetchBlock, HoldBlocks
@@ -120,3 +121,16 @@ def test_blocks_are_compressed_where_that_helps() -> None:
     noise, text = os.urandom(100_000), b"flight 4711 is late; " * 5000
     assert len(pack(noise)) == len(noise) + 8 and len(pack(text)) < len(text) / 20
     assert [unpack(pack(each)) for each in (noise, text, b"")] == [noise, text, b""]
+
+
+def test_the_directory_holds_an_unasked_block_until_its_senders_next_hold(bench: Bench) -> None:
+    bench.comes("origin", "a", b"data")
+    assert not bench.blocks.here  # another node has the directory
+    bench.context.directory = bench.context.here
+    for name in "bc":
+        bench.comes("origin", name, b"data")
+    bench.blocks.sweep()
+    assert list(bench.blocks.here) == ["b", "c"]
+    BlockHolds(bench.plane).hold_for("origin", HoldBlocks(7, ("b",)))
+    bench.blocks.sweep()
+    assert list(bench.blocks.here) == ["b"] and bench.take() == []
