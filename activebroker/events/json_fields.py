@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -24,6 +24,7 @@ __all__ = ["MISSING", "UNREADABLE", "JsonField", "json_batch", "json_fields", "m
 _MOST_GROWTH = 6  # of a character that is written as an escape
 # Finds each text with a number that is not finite, or with a lone surrogate.
 _SUSPECT = r"NaN|Infinity|\\u[dD][89a-fA-F]|[:,\[]\s*-?[0-9.]+[eE]\+?[0-9]{3}|[0-9]{100}"
+_RARE_WORDS = b"\\u", b"Na", b"In"  # how an escape, NaN and Infinity begin
 _CACHED = 1 << 17  # bytes that stay in the processor's cache from one step to the next
 _LONGEST_FINITE = 308  # bytes; only an exponent makes a shorter number infinite
 
@@ -72,7 +73,8 @@ def misfits(batch: Batch) -> Mask | None:
     if rows.members is not None or rows.base is None or rows.is_checked:
         return None
     found, (data, starts, ends) = np.zeros(len(batch), np.bool_), _ranges(rows)
-    if len(some := _with_rare_bytes(data, starts, ends)):
+    words = _RARE_WORDS[:1] if isinstance(rows.base, BufferTexts) else _RARE_WORDS
+    if len(some := _with_rare_bytes(data, starts, ends, words)):
         texts = rows.take(some).base_texts()
         found[some] = pc.match_substring_regex(texts, _SUSPECT).to_numpy(False)
     if (ends - starts > 2 * MOST_DEPTH).any():
@@ -104,14 +106,14 @@ def _ranges(rows: JsonRows) -> tuple[memoryview, Ints, Ints]:
     return memoryview(texts.buffers()[2] or b""), offsets[:-1], offsets[1:]
 
 
-def _with_rare_bytes(data: memoryview, starts: Ints, ends: Ints) -> Ints:
+def _with_rare_bytes(data: memoryview, starts: Ints, ends: Ints, rare: Sequence[bytes]) -> Ints:
     """The rows that may have what `_SUSPECT` looks for, at a fraction of its cost."""
     if not len(starts):
         return starts
     data, places = data[: ends[-1]], [np.empty(0, np.int64)]
     for start in range(starts[0], len(data), _CACHED):
         part = bytes(data[start : start + _CACHED + 1])
-        words = [word for word in (b"\\u", b"Na", b"In") if word[:1] in part]
+        words = [word for word in rare if word[:1] in part]
         for odd in (0, 1):  # each pair of bytes is one number
             pairs = np.frombuffer(part, "<u2", (len(part) - odd) // 2, odd)
             is_rare = pairs & 0xDFF0 == 0x4530  # one of 0123456789:;<=>? and then e or E

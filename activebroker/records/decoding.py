@@ -26,6 +26,7 @@ from activebroker.records.target import Target, Unfit, Values, parsed_type, targ
 from predicate_extract import FALSE, Predicate
 from predicate_extract.algebra.projection import Projection
 
+_SAMPLE = 512  # records on which a judge that has failed is tried first
 _FEW = 4  # records, which are quicker one by one
 _MANY = 2048  # records, whose values stay in the processor's cache
 
@@ -93,6 +94,11 @@ class Parsed(Block):
         judge = judge_of(target, wanted)
         if judge is None or not len(places) or not judge.judging.is_due(len(places)):
             return places
+        if judge.judging.has_failed and target.is_json and (step := len(places) // _SAMPLE) > 8:
+            kept = Parsed._keeps(self, target, judge, places[::step])
+            if 2 * kept.sum() > len(kept):  # it would fail again, at the cost of a whole block
+                judge.judging.note(len(places), len(places))
+                return places
         places = places[self._keeps(target, judge, places)]
         judge.judging.note(len(self.rows), len(places))
         return places

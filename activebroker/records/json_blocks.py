@@ -350,7 +350,8 @@ class JsonLines(JsonTexts):
         if size and data[size - 1] != ord("\n"):
             ends = np.append(ends, size)
         starts = np.append(0, ends + 1)[:-1]
-        ends = ends - ((bytes_at(data, ends - 1) == ord("\r")) & (ends > starts))
+        if b"\r" in data:
+            ends = ends - ((bytes_at(data, ends - 1) == ord("\r")) & (ends > starts))
         super().__init__(data, starts, ends, range(first_line, first_line + len(starts)))
         self._spaced = not self.faults
 
@@ -526,6 +527,7 @@ class _Shape:
         except ValueError:  # msgspec has no fields whose keys need escapes
 
             def decode(text: bytes) -> Any:
+                _members(text)  # refuses what the decoder would
                 record = parse(text, bool(decimals))
                 if closed and record.keys() - keys:
                     return self.unreadable

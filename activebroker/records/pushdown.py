@@ -44,6 +44,10 @@ class Habit:
     def __init__(self) -> None:
         self._pause = self._left = 0
 
+    @property
+    def has_failed(self) -> bool:
+        return self._pause > 0
+
     def is_due(self, records: int) -> bool:
         due = self._left <= 0
         self._left = max(0, self._left - records)

@@ -22,7 +22,7 @@ OFFSET_BYTES = 8  # that `size` counts for each text
 
 @dataclass(frozen=True, slots=True, eq=False)
 class BufferTexts:
-    """The texts at ascending ranges of a buffer."""
+    """The texts at ascending ranges of a buffer. They are strict JSON, without NaN or Infinity."""
 
     data: bytes
     starts: Ints

@@ -16,6 +16,7 @@ from msgspec import UNSET
 
 from activebroker.core.cores import usable_cores
 from activebroker.core.errors import ConnectorFailed, suggestion
+from activebroker.events import JSON
 from activebroker.io.files import positions
 from activebroker.io.files.identity import is_file_of, reader_of
 from activebroker.io.files.listing import Listing, entries, order, shown, status
@@ -44,6 +45,7 @@ from activebroker.records.target import target_of
 CURSORS = 16  # the last files by name have one; the others are summed up, to keep positions small
 MOST_PIECES = 256  # of one read
 SPARSE_CHUNKS = 3  # in a block of which little is parsed, so that its fixed costs would dominate
+COLUMN_CHUNKS = 2  # in a block that vectorised steps take whole, for the same reason
 MOST_AHEAD = 3  # blocks; one thread reads and parses, and cannot keep more cores busy
 log = logging.getLogger(__name__)
 
@@ -160,7 +162,9 @@ class FileSequence(Feed):
         have all their records and their own positions, so they suit any later predicate."""
         if self._failure is not None or not isinstance(reader := self._reader, TextReader):
             return
-        judge, reader.chunks = judge_of(target_of(demand.type), demand.predicate), 1
+        judge = judge_of(target_of(demand.type), demand.predicate)
+        is_json = demand.type.whole is JSON and type(last) is JsonLines
+        reader.chunks = COLUMN_CHUNKS if is_json else 1
         if judge is None or not judge.is_sparse or type(last) not in (JsonLines, LogRecords):
             return
         reader.chunks = SPARSE_CHUNKS

@@ -29,7 +29,12 @@ import math
 import sys
 from collections.abc import Callable
 
-from activebroker.core.limits import FIRST_CREDIT_BYTES, FLOW_CREDIT_BYTES
+from activebroker.core.limits import (
+    FIRST_CREDIT_BYTES,
+    FLOW_CREDIT_BYTES,
+    MAX_CHAIN_BATCH_BYTES,
+    MAX_RETAINED_BYTES,
+)
 from activebroker.matching import Chunk
 from activebroker.matching.offset_kinds import COUNTS, OffsetKind
 from activebroker.node.flows.round_pace import RoundPace
@@ -195,6 +200,8 @@ class FlowControl:
             left = flow.credit - item.nbytes
             overdraft = room if self._feeds_only_beside(flow) else -(-room // STEPS)
             room = max(min(left, room) if flow.paced else left, overdraft)
+        if flow.batch_bytes >= FLOW_CREDIT_BYTES and self._feeds_only_chain(flow):
+            room = MAX_CHAIN_BATCH_BYTES
         if self.rounds is None or flow.spec.subscriber not in self.rounds.groups:
             self._fitting = min(self._fitting, room / max(1, item.nbytes))
         if self._is_oversized(flow, item):
@@ -214,6 +221,12 @@ class FlowControl:
         """Whether the only subscriber is a stage at this node, which cuts batches by itself."""
         spec = flow.spec
         return len(self.flows) == 1 and spec.target == spec.source and feeds_stage(spec)
+
+    def _feeds_only_chain(self, flow: OutFlow) -> bool:
+        """Whether that stage is vectorised, so that most of its cost is for each batch."""
+        known = self.subscribers.get(flow.spec.subscriber)
+        is_chained = known is not None and known.most_retained > MAX_RETAINED_BYTES
+        return is_chained and self._feeds_only_beside(flow)
 
     def _is_oversized(self, flow: OutFlow, chunk: Chunk) -> bool:
         """Whether a chunk is too large for an elastic flow, and has to be cut here.

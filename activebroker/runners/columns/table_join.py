@@ -95,7 +95,8 @@ class Joined:
         if not (known := self.distinct.columns):
             known += _column(self.distinct.items)
         column, sizes = known
-        if sizes is not None and sizes[self.codes].sum(dtype=np.int64) > MAX_BATCH_BYTES:
+        may_exceed = sizes is not None and int(sizes.max(initial=0)) * len(self) > MAX_BATCH_BYTES
+        if may_exceed and sizes[self.codes].sum(dtype=np.int64) > MAX_BATCH_BYTES:
             raise MemoryError("the rows of the table are too large to join in one batch")
         if isinstance(column, list):
             return list(map(column.__getitem__, self.codes.tolist()))

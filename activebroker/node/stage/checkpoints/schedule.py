@@ -5,16 +5,17 @@ from __future__ import annotations
 import math
 from typing import NamedTuple
 
-from activebroker.core.limits import FLOW_CREDIT_BYTES
+from activebroker.core.limits import FLOW_CREDIT_BYTES, MAX_CHAIN_RETAINED_BYTES
 from activebroker.protocol.stage_spec import StageSpec
 
 CHECKPOINT_BYTES = FLOW_CREDIT_BYTES // 4  # of input since the last checkpoint
 # Of an aligned filter, whose snapshot has the events that wait, and of a sink, which commits. The
 # rest of what a source retains is still more than a flow's credit.
 COSTLY_BYTES = 3 * CHECKPOINT_BYTES
-# Of a step on columns, and where a snapshot is `SLOW`: a checkpoint for each MiB would take a sixth
+# Where a snapshot is `SLOW`, and of a step on columns: a checkpoint for each MiB would take a sixth
 # of their time. A single source asks for one before this many bytes.
 RARE_BYTES, SLOW = 15 * CHECKPOINT_BYTES, 0.02  # bytes; seconds
+CHAIN_BYTES = MAX_CHAIN_RETAINED_BYTES - CHECKPOINT_BYTES
 CHECKPOINT_TICKS = 10  # ticks of the node without a checkpoint, if there was any input
 # With a data directory, a stream that keeps coming waits longer while it has brought so few bytes.
 TRICKLE_BYTES, TRICKLE_TICKS = 128 << 10, 3 * CHECKPOINT_TICKS
@@ -101,7 +102,7 @@ class CheckpointSchedule:
         if self._ticks >= self._rarity * CHECKPOINT_TICKS and not self._trickles:
             return True
         if (self._on_columns or self._is_slow) and not self.leads and self._rarity >= 1:
-            return self.uncovered >= RARE_BYTES
+            return self.uncovered >= (CHAIN_BYTES if self._on_columns else RARE_BYTES)
         return self.uncovered >= max(self._least, self._rarity * CHECKPOINT_BYTES)
 
     @property
