@@ -50,6 +50,12 @@ class DeathRecord:
     placed: float | None = None  # since when it has its present place; None: it has none
     sent: Offsets = field(default_factory=dict)  # how far it was sent events at the last death
     excused: int = 0  # deaths since the last one that counted, for which another filter was blamed
+    # The suppliers whose events it may have passed on at the last death, excused or not.
+    passing: tuple[str, ...] = ()
+
+    def excuse(self, stuck: Offsets) -> None:
+        """Note a death for which another filter is blamed. For `stuck`, see `died`."""
+        self.placed, self.excused, self.passing = None, self.excused + 1, tuple(stuck)
 
     def died(self, host: str, now: float, stuck: Offsets) -> None:
         """Note a death. `stuck` has the filter's input offset for each supplier with unprocessed
@@ -61,7 +67,7 @@ class DeathRecord:
         self.stuck = still or stuck
         self.times = [*self.recent(now), now]
         self.hosts = [*self.hosts, host][-max(self.count, len(self.times), 1) :]
-        self.placed, self.excused = None, 0
+        self.placed, self.excused, self.passing = None, 0, tuple(self.stuck)
 
     def by_one_event(self, inputs: Offsets) -> int:
         """Return how many deaths one event may have caused; 0 if the filter's input offsets,

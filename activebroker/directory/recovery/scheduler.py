@@ -212,7 +212,7 @@ class RecoveryScheduler:
             record = self._records.setdefault(casualty.name, DeathRecord())
             record.sent = sent
             if casualty in acquitted:
-                record.placed, record.excused = None, record.excused + 1
+                record.excuse(stuck)
             else:
                 record.died(node, death.at, stuck)
         filters = [each for each in lost if not each.harmless and each not in acquitted]
@@ -435,7 +435,7 @@ class RecoveryScheduler:
                 source = branch or graph.relay_at(outlet) or made.parent
                 above, last = source.name, None if isinstance(source, Root) else source.checkpoint
                 prefix = branch.prefix if branch else ""
-                names = [prefix + each for each in self._records.get(above, DeathRecord()).stuck]
+                names = [prefix + each for each in self._records.get(above, DeathRecord()).passing]
                 # A filter that restarts sends the output that it has saved, without any input.
                 saved = last.saved if last is not None else ()
                 resent = [e.supplier for e in saved if e.upto > inputs.get(e.supplier, NOWHERE)]

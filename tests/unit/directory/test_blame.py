@@ -73,3 +73,11 @@ def test_what_died_elsewhere_is_blamed_still() -> None:
     other.died("dallas", 3.5, BEGIN)
     acquit([(other, BEGIN)], host.records.values(), BUDGET, 3.5)
     assert other.times == [3.5] and host.spent() == ["bad"]
+
+
+def test_an_excused_filter_passes_on_only_what_it_had_at_that_death() -> None:
+    record = DeathRecord()
+    record.died("atlanta", 1.0, {"away": (1, 0), "s": (1, 0)})
+    assert record.passing == ("away", "s")
+    record.excuse(LATER)
+    assert record.passing == ("s",) and record.by_one_event({"away": (1, 0)}) == 1
