@@ -73,7 +73,9 @@ def misfits(batch: Batch) -> Mask | None:
     if rows.members is not None or rows.base is None or rows.is_checked:
         return None
     found, (data, starts, ends) = np.zeros(len(batch), np.bool_), _ranges(rows)
-    words = _RARE_WORDS[:1] if isinstance(rows.base, BufferTexts) else _RARE_WORDS
+    words: Sequence[bytes] = _RARE_WORDS
+    if isinstance(rows.base, BufferTexts):  # strict JSON
+        words = _RARE_WORDS[:1] if b"\\" in rows.base.data else ()
     if len(some := _with_rare_bytes(data, starts, ends, words)):
         texts = rows.take(some).base_texts()
         found[some] = pc.match_substring_regex(texts, _SUSPECT).to_numpy(False)
@@ -112,8 +114,9 @@ def _with_rare_bytes(data: memoryview, starts: Ints, ends: Ints, rare: Sequence[
         return starts
     data, places = data[: ends[-1]], [np.empty(0, np.int64)]
     for start in range(starts[0], len(data), _CACHED):
-        part = bytes(data[start : start + _CACHED + 1])
-        words = [word for word in rare if word[:1] in part]
+        part = data[start : start + _CACHED + 1]
+        copy = bytes(part) if rare else b""  # a view cannot be searched
+        words = [word for word in rare if word[:1] in copy]
         for odd in (0, 1):  # each pair of bytes is one number
             pairs = np.frombuffer(part, "<u2", (len(part) - odd) // 2, odd)
             is_rare = pairs & 0xDFF0 == 0x4530  # one of 0123456789:;<=>? and then e or E

@@ -19,7 +19,7 @@ from activebroker.events.columns.json_field import (
     JsonField,
     concat_fields,
 )
-from activebroker.events.columns.ranges import cut
+from activebroker.events.columns.ranges import between
 
 _FLOAT_TAG = 0xCB  # of MessagePack
 
@@ -43,8 +43,8 @@ class FieldBuilder:
                 if packed[:: PACKED_FLOAT.itemsize].count(_FLOAT_TAG) == count:
                     return self._pieces.append((_floats, packed))
             elif type(first) is str:
-                if (joined := "\0".join(values).encode()).count(0) == count - 1:
-                    return self._pieces.append((_strings, joined))
+                if 0 not in (joined := "".join(values).encode()):
+                    return self._pieces.append((_strings, (joined, "\0".join(values).encode())))
             elif first is MISSING and values.count(MISSING) == count:
                 return self._pieces.append((_absent, count))
         return self._pieces.append((concat_fields, JsonField.of(values)))
@@ -61,10 +61,12 @@ def _floats(pieces: list[bytes]) -> JsonField:
     return JsonField(pa.array(values)) if is_finite else JsonField.of(values.tolist())
 
 
-def _strings(pieces: list[bytes]) -> JsonField:
-    data = b"\0".join([*pieces, b""])
-    ends = (np.frombuffer(data, np.uint8) == 0).nonzero()[0]
-    texts = cut(data, np.append(0, ends[:-1] + 1), ends)
+def _strings(pieces: list[tuple[bytes, bytes]]) -> JsonField:
+    """Make a column of strings that are joined twice: directly, and with a NUL between them."""
+    joined, separated = zip(*pieces, strict=True)
+    offsets = (np.frombuffer(b"\0".join([b"", *separated, b""]), np.uint8) == 0).nonzero()[0]
+    offsets -= np.arange(len(offsets))
+    texts = between(b"".join(joined), offsets)
     return JsonField(texts.cast(pa.binary()).view(pa.string()))
 
 
