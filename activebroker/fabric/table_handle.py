@@ -402,7 +402,8 @@ class TableMaker(Generic[T]):
         removes all of them. For rows that change, aggregate a table with `Collect` instead.
 
         A table downstream of a `filter` keeps a row whose update that filter drops, so the call
-        issues a FilterWarning unless the condition reads only the key. Use `TableHandle.filter`.
+        issues a FilterWarning unless the condition reads only the key, or the table has `time` or
+        `many`. Use `TableHandle.filter`.
 
         The broker `at` takes in the changes. The table lives as long as this process or a filter
         that reads it; with `keep`, until it is closed. The same call finds it again. It stops with

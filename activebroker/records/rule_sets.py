@@ -1,4 +1,10 @@
-"""An OR of rules, evaluated by an index on JSON records before they become a batch."""
+"""An OR of rules, evaluated by an index on JSON records before they become a batch.
+
+For an OR of more than 64 predicates on an untyped channel, or a few Sigma rules, the JSON parser
+asks an index before it builds a batch. It pauses this while most records match. It decodes each
+record whole, since two passes would take no less time. Messages with fields from a topic, key or
+header are left to the outlet.
+"""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ layers; read the first file of each.
   the state of a window, join or pattern. `journal.py` reads an older form of `StateDict`.
 - The state store. `store.py` is a log-structured merge tree, whose blocks are also those of the
   checkpoints. It consists of `run.py`, `run_blocks.py` and `due_index.py`; `scratch.py` holds the
-  blocks in this process, and `key_bytes.py` encodes keys.
+  blocks in this process, beyond 32 MiB in a temporary file, and `key_bytes.py` encodes keys.
 - The cache of a `StateDict` or a pattern, in front of a store: `entry_cache.py`, with
   `entry_records.py`, `residents.py`, `ordered_entries.py` and `key_order.py`. An entry may leave
   memory only if a copy can take its place, which `separate_pickles.py` checks.
@@ -19,5 +19,6 @@ A keyed filter tracks its own changes too, in `runners/keyed/`. A small one appe
 snapshot (`runners/keyed/snapshot.py`), which stays self-contained because Spark stores it without a
 block store. `mutations.py` finds the variables that a function changes, for `shipping/`.
 
-docs/internals/state-store.md describes how each kind of filter uses the store.
+The other users of the store are `runners/keyed/key_table.py`, `windows/table.py` and
+`windows/joins/`. docs/internals/stored-formats.md has the bytes.
 """

@@ -3,6 +3,22 @@
 An entry is *cold* if it is only in the store, and *resident* if it cannot have a record. This is
 the base of a large `StateDict` (`ordered_entries.py`) and of a pattern's keys
 (`patterns/stored_keys.py`).
+
+Each entry is a pickle of its own. A resident stays in memory, and a checkpoint has it in a second
+store. Residents are tried again in turn, since what shared their values may be gone.
+
+- Values in use. The filter's code may hold a value that it has looked up, and an eviction can
+  happen at any later lookup. So an eviction pickles each mutable value again and checks the
+  reference counts, and a value that is still held becomes a resident. A checkpoint checks the
+  counts of what it writes too. Held entries are then set from the pickle of the filter's other
+  attributes, until they are released.
+- Order. Each key of a dict has a rank. A third store, whose hashes are the ranks, gives the keys
+  from either end (`state/key_order.py`). Until its first eviction the cache is the plain dict. A
+  restored dict that fits is read whole after many misses.
+- Patterns. A key's row is due at its oldest partial match. The keys of a piece of events are read
+  together, and stay until its end.
+- Upgrades. The new cache shares the old blocks if all classes that records refer to are unchanged.
+  Otherwise the entries are copied a slice at a time.
 """
 
 from __future__ import annotations

@@ -6,6 +6,14 @@ checkpoint consists of the new blocks, and a move or recovery copies blocks with
 
 Neighbouring runs are merged a few blocks at a time, in proportion to what is written. A merge under
 way is itself a valid state: its output has the hashes up to a bound, and its inputs those above.
+
+A checkpoint or an eviction writes the changed keys as a new run, sorted by hash. The hashes and
+offsets of all rows stay in memory, so a batch of keys costs one vectorised search for each run, and
+one read for each key that is found. Keys with the same hash are told apart by their bytes.
+
+The newest runs are merged when they have 2.5 times the bytes of the run before them, and all runs
+when they have twice as many rows as there are keys. A table of windows that are all in memory looks
+nothing up, so the first rule applies only beyond 12 runs. A merge runs in the filter's own thread.
 """
 
 from __future__ import annotations

@@ -6,6 +6,23 @@ that are *pinned*, because one of their windows has no row (`records`).
 
 Closing a window writes nothing. Windows close in the order of their ends, so the table only notes
 up to which end the rows are outdated, and merges drop these.
+
+Timed `Deduplicate` and sliding windows are such tables too.
+
+- Reading. A row's hash is that of its key plus the window's number, so a batch looks up each new
+  key once for each window number that has stored rows.
+- Eviction. A snapshot has the pinned keys as columns.
+- Closing. A row is due at its window's end, and is ranked by its first event. The index gives the
+  rows in the order of results, and they are merged with the windows in memory.
+- Early results. A second store has the windows that were written since the last tick, ranked by
+  their first events. A tick reads them through the cache, and drops that store.
+- Upgrades. The new version shares the blocks. A row names the layout of its aggregates, and is
+  fitted to the present one when it is read.
+- Whole events. `Top` holds the typed events of large batches as bytes, which it packs from columns
+  and unpacks into the columns of its results (`windows/packed_events.py`). Such a table is never
+  busy.
+- Busy tables. Columns are about ten times quicker to write than rows. So a table that fits the
+  cache has no runs while many of its windows change between checkpoints.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """A batch of `Json` between a broker and a worker, with its columns and without new text.
 
 A step that needs only columns which the broker has does not get the text: it fetches that if a row
-needs its code. Results that extend such rows refer to them by number.
+needs its code. Results that extend such rows refer to them by number. The broker validates the
+structure of each reply.
 
 A confined worker gets and returns text: its limits count bytes, and nothing short of parsing could
 show that its columns agree with its text.

@@ -6,6 +6,13 @@ Rules and events are generated unless given. Events are flat JSON Lines with `Ch
 `EventID`. The first part of a file warms the engines up and chooses RSigma's options; on the other
 parts they take turns, so that a change of the machine's speed hits all. We see no event twice.
 The exit status is 1 if matches differ for an unknown reason. It needs Linux and cargo.
+
+The first run builds RSigma, in about six CPU minutes, with link-time optimisation and mimalloc.
+*Routed* is one engine that prunes by log source; *split* has an engine for each channel and event
+id. Its Bloom filter and its cross-rule index are tried on and off, and the best rate counts. Our
+time is that of all threads of a process with a file source, `derive_each` and a subscriber.
+RSigma's wildcards do not cross line breaks, so a match that it misses is tried again with spaces in
+their place.
 """
 
 from __future__ import annotations

@@ -6,6 +6,16 @@ The *loop* decodes a batch and calls the filter for each event. *With its predic
 selected as at a supplier, and the loop runs on those that the predicate does not decide. Both take
 turns, in CPU time, and have to forward the same number of events. The filters are those of the test
 corpus, and rules about a list of the event: one alone, and many in an index.
+
+A predicate costs more CPU time than it saves in three cases:
+
+- It leaves most rows to the filter, because it is inexact or raises on them. Its time adds to the
+  filter's.
+- The batch is small. Each operation on a column, and the copy of the selected rows, has a fixed
+  cost.
+- The events are untyped. They are decoded for the predicate, which takes as long as the filter, and
+  again for the filter. The predicate then saves only traffic, or serves an index of many filters. A
+  supplier with one or two subscribers does not evaluate it for a filter that runs beside it.
 """
 
 from __future__ import annotations

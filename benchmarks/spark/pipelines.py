@@ -10,6 +10,15 @@ cluster whose session is running. The time is from `derive` to the last result.
 
     uv run --group bench python -m benchmarks.spark.pipelines batch --rows 10000000
     uv run --group bench python -m benchmarks.spark.pipelines backfill
+
+Beside SQL, the job of exact steps has these costs:
+
+- The analysis of the functions, which gives Spark's own operators in place of Python.
+- A second scan for each step that may fail, which Parquet's statistics often empty. It gives
+  Python's result or a dead letter for a None, or for an integer that may overflow.
+- Range checks, and sums in two halves, so that an invalid time or an overflow is counted as lost
+  with ANSI mode on or off.
+- Staged files that are synced and counted, so that the folder gets all rows or none.
 """
 
 from __future__ import annotations

@@ -2,6 +2,15 @@
 
 Brokers are processes; this one supplies and consumes. The rate can grow only as far as the machine
 has cores. CPU time and bytes are for each published event, and hardly depend on that.
+
+With `--steps 0` the filter does no work, which leaves the costs that do not divide:
+
+- The partitioner shares its supplier's interpreter, so more suppliers carry more. It reads keys
+  from columns if they are plain fields and the filter has no watermark; otherwise it builds every
+  event. With data directories, one partitioner at the first broker serves all suppliers.
+- The merger is one process for all output, also with `ordered=False`.
+- Each round costs a parcel for each group that gets it, so small batches cost far more for each
+  event.
 """
 
 from __future__ import annotations

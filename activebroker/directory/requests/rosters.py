@@ -4,6 +4,20 @@ A broker is told about all members. A client is told about the places of filters
 *peers*, to which it is introduced before the first message that makes the two talk. A peer stays on
 the roster until one of the two is gone, because a node treats a member that leaves its list as
 dead.
+
+The directory sends a member its list of members once, and then the changes to that list.
+
+- A broker, and a gateway with the default heartbeat, hear of all members.
+- A client, an actor and an invited member's broker hear of brokers, actors and their peers.
+- A gateway with a long heartbeat hears of those too, of the members that were there when it joined,
+  and of the devices of its zone with their peers.
+
+Peers are the two ends of a flow, a filter's place and its owner, and the parties of a move that
+exchange state or acknowledgements. A message that gives a client a new peer must introduce the two,
+or the client's frames for that peer never leave.
+
+Admitting a client takes one list, and one small message to each broker. The list of invited members
+is still sent whole to every process.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The contents of a batch of `Json`: texts, columns or both. See docs/internals/json-columns.md."""
+"""The contents of a batch of `Json`: texts, columns or both."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bounds what a link between machines has in flight by time; see docs/internals/slow-links.md.
+"""Bounds what a link between machines has in flight by time.
 
 Whatever is in flight delays the heartbeats and orders of every process behind the same bottleneck.
 So messages wait here, and the window follows the round trip, as in delay-based congestion control.

@@ -2,6 +2,14 @@
 
 The heap has those of the keys in memory, and one *alarm* for the earliest among the stored keys.
 An entry may be outdated, and an expiry too early, so the first is only a lower bound.
+
+Each block has an index of its rows by their first timer or expiry. When the alarm is due, the next
+keys are read into the cache. A row that has been replaced is skipped. A snapshot has the first time
+of the heap, so a restored stream begins each index there.
+
+A first `ttl` counts from one time for all keys, which an edit (`key_records.py`) gives them. If the
+filter had no watermark, their rows are in no index. So the alarm is also set for the time at which
+they expire, and a *sweep* then rewrites the rows that still lack a due time.
 """
 
 from __future__ import annotations

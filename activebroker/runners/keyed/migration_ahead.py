@@ -6,6 +6,19 @@ the keys without a record are left.
 
 Nothing fails ahead of the cut: events that were published before the upgrade may yet repair or drop
 the key. The cut begins with the keys that have failed, so it reports the error at once.
+
+No change depends on this work: the cut does whatever is left.
+
+1. The client repeats `MigrateAhead`, and logs the progress. The request is no change, so it holds
+   up no subscription or recovery.
+2. Each request lets the stage work for a second (`node/dataplane/migrations.py`).
+3. The executor loads the new code as a *draft*, whose streams get stores of their own. The first
+   round has all stored keys. The old table reports each key that it writes, and these keys are the
+   next round, which is kept in a store too.
+4. A stage is ready when a round fits one slice, or after eight rounds. Each round gets four times
+   the share of the one before, which slows a busy filter until the rounds shrink.
+5. The cut takes the draft, and migrates the last round and the joint keys. A draft that no change
+   takes is dropped after two minutes.
 """
 
 from __future__ import annotations

@@ -2,6 +2,20 @@
 
 With a store, a checkpoint has only the changed keys. Without one it has all keys, but encoding a
 changed key takes as little as a tenth of the time. So a state of which many keys change has none.
+
+The snapshot of a state without a store is a list of *joint pickles*, each with the keys that had
+changed (`runners/keyed/snapshot.py`). It is sent whole, and needs no blocks. A state of up to 4 KiB
+has this form, and one of over 1 MiB has a store. Between these sizes, it has a store unless a
+checkpoint changes a key for each KiB of state.
+
+The filter of an invited member has no store up to 1 MiB, since that member's process exchanges no
+blocks. Spark reads only joint pickles, so a filter that moves there first reads all its keys.
+
+Beside a store, the joint pickles keep the keys that cannot have a record of their own. The most
+frequent cause is an object that several keys share. It is found by its reference count, which is
+higher than the objects of one key's pickle account for. A key whose record went through the user's
+`__getstate__` is checkpointed in the store, but stays in memory. So does an instance that is still
+alive after the cache has dropped it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 Where one edit describes the change for all keys, the stored keys are not read: each gets the edit
 when it is next needed. Otherwise the keys are migrated a slice at a time, in bounded memory, and
 if possible before the cut (`migration_ahead`).
+
+An edit drops the settings of the old code, and adds the initial values of the new code.
+
+An upgrade must fail before it takes effect, and not at some later key. So the stream notes, as it
+writes, all classes that records refer to, and the attributes that have had the same value in every
+record. If these notes do not show that an edit is safe, all keys are migrated, a slice at a time.
 """
 
 from __future__ import annotations
