@@ -379,12 +379,12 @@ class Executor:
                 return self._restore(runner, state)
             case SnapshotStage():
                 return self._snapshot(runner, work)
-            case ChangeFilter(prepares=True) if work.envelope == self.spec.envelope:
-                return [StageChanged(stage, {})]
             case ChangeFilter() if self.spec.inherits and work.envelope == self.spec.envelope:
-                return [self._divide(runner, work)]
+                return [StageChanged(stage, {}) if work.prepares else self._divide(runner, work)]
             case ChangeFilter(target=target) if target:
                 return [self._donate(runner, work)]
+            case ChangeFilter(prepares=True) if work.envelope == self.spec.envelope:
+                return [StageChanged(stage, {})]  # the stage only pauses
             case ChangeFilter(prepares=True):
                 return [StageChanged(stage, {}, self._prepare(runner, work))]
             case ChangeFilter():
