@@ -54,7 +54,8 @@ class DeathRecord:
     passing: tuple[str, ...] = ()
 
     def excuse(self, stuck: Offsets) -> None:
-        """Note a death for which another filter is blamed. For `stuck`, see `died`."""
+        """Note a death for which another filter is blamed, without counting it. `stuck` has the
+        suppliers whose events this filter had not processed."""
         self.placed, self.excused, self.passing = None, self.excused + 1, tuple(stuck)
 
     def died(self, host: str, now: float, stuck: Offsets) -> None:

@@ -62,7 +62,8 @@ def _floats(pieces: list[bytes]) -> JsonField:
 
 
 def _strings(pieces: list[tuple[bytes, bytes]]) -> JsonField:
-    """Make a column of strings that are joined twice: directly, and with a NUL between them."""
+    """Make a column of strings. Each piece has its strings concatenated, which gives the data, and
+    separated by NUL, which gives the offsets."""
     joined, separated = zip(*pieces, strict=True)
     offsets = (np.frombuffer(b"\0".join([b"", *separated, b""]), np.uint8) == 0).nonzero()[0]
     offsets -= np.arange(len(offsets))

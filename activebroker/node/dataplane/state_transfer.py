@@ -65,6 +65,8 @@ class BlockHolds:
             self.offer(stage)
 
     def _may_send_unasked(self, stage: Stage, new: Mapping[str, bytes]) -> bool:
+        """Whether the directory's node surely has all blocks of the stage's checkpoint but the
+        `new` ones, and would take these unasked."""
         context, there = self._context, self.held.get(stage.spec.id)
         return (
             bool(there and stage.progress.snapshot.blocks)

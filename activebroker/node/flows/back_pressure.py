@@ -223,7 +223,8 @@ class FlowControl:
         return len(self.flows) == 1 and spec.target == spec.source and feeds_stage(spec)
 
     def _feeds_only_chain(self, flow: OutFlow) -> bool:
-        """Whether that stage is vectorised, so that most of its cost is for each batch."""
+        """Whether the only subscriber is a vectorised stage at this node. Much of its cost is for
+        each batch, so it gets larger ones."""
         known = self.subscribers.get(flow.spec.subscriber)
         is_chained = known is not None and known.most_retained > MAX_RETAINED_BYTES
         return is_chained and self._feeds_only_beside(flow)

@@ -37,7 +37,7 @@ class OutputPolicy(StageActivity):
         self.emit(items)
 
     def hurry(self) -> None:
-        """Let no output wait for more for a while, since a change of the filter delays it too."""
+        """Commit the next output at once, since a change of the filter delays it already."""
 
     def tend(self, now: float) -> float | None:
         """Note the time before a step. Returns the seconds for a new timer, after which held output
