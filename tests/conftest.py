@@ -7,7 +7,6 @@ import random
 import signal
 import sys
 import time
-from collections import Counter
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -17,7 +16,7 @@ import pytest
 import sizes_for_tests
 from brokers_for_tests import Brokers, OnRay, Plain, joining, until
 from leaks_for_tests import forget_modules, global_state, leaks
-from selection_for_tests import FILES, is_listed
+from selection_for_tests import TURNS, is_due, is_fast, is_promise, may_have_fast_tests
 from xdist.scheduler import LoadGroupScheduling
 
 import activebroker as ab
@@ -42,23 +41,18 @@ BEGAN = pytest.StashKey[float]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--slow", action="store_true", help="Also slow tests, and searches in full.")
-    parser.addoption("--ci", action="store_true", help="All tests of CI, and longer searches.")
-    parser.addoption("--ci-only", action="store_true", help="What --ci adds to the default run.")
-    parser.addoption(
-        "--rounds", type=int, default=0, help="As --slow, and whole tables, so many rounds each."
-    )
+    parser.addoption("--all", action="store_true", help="Also slow tests, and searches in full.")
+    parser.addoption("--turn", type=int, help="Also the slow tests of this turn, as in CI.")
+    parser.addoption("--rounds", type=int, default=0, help="As --all, with so many rounds each.")
     parser.addoption("--seed", type=int, default=1, help="What is drawn in them depends on it.")
     parser.addoption("--connect", action="store_true", help="Reach Spark through Spark Connect.")
     parser.addoption("--shuffle", type=int, metavar="SEED", help="Run the tests in a random order.")
-    parser.addoption("--turn", type=int, default=0, help="Begin the unit tests at the nth file.")
     parser.addoption("--minutes", type=float, help="Begin no test after so many minutes.")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(50_000, 50)
-    sizes_for_tests.ci = config.getoption("ci") or config.getoption("ci_only")
-    sizes_for_tests.whole = bool(config.getoption("slow") or config.getoption("rounds"))
+    sizes_for_tests.whole = bool(config.getoption("all") or config.getoption("rounds"))
     # A busy machine is slow; whatever does not end is ended by the time limit of its test.
     examples = sizes_for_tests.share(100)
     hypothesis.settings.register_profile(
@@ -70,23 +64,27 @@ def pytest_configure(config: pytest.Config) -> None:
     hypothesis.settings.load_profile("no pace")
 
 
-def _is_default_run(config: pytest.Config) -> bool:
+def _is_fast_tier(config: pytest.Config) -> bool:
     """Whether the command asks neither for particular tests nor for more of them."""
     selects = any(config.getoption(e, None) for e in ("file_or_dir", "keyword", "markexpr", "lf"))
-    return not (selects or sizes_for_tests.ci or sizes_for_tests.whole)
+    return not (selects or sizes_for_tests.whole) and config.getoption("turn") is None
 
 
 def pytest_report_header(config: pytest.Config) -> list[str]:
-    if _is_default_run(config):
-        return ["selected: tests/default_run.toml (--ci runs all tests of CI)"]
-    left_out = "left out: slow tests and most of each search (--slow plays them)"
-    return [] if sizes_for_tests.whole else [left_out]
+    if sizes_for_tests.whole:
+        return []
+    if _is_fast_tier(config):
+        return ["selected: the fast tier (--all runs all tests)"]
+    if (turn := config.getoption("turn")) is not None:
+        return [f"slow tests: those of --turn {turn % TURNS}, one of {TURNS}"]
+    return ["left out: slow tests and most of each search (--all runs them)"]
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """The default run imports only its own files, since every process collects them."""
-    is_unlisted = collection_path.suffix == ".py" and collection_path not in FILES
-    return (is_unlisted and _is_default_run(config)) or None
+    """The fast tier imports only its own files."""
+    if collection_path.match("test_*.py") and _is_fast_tier(config):
+        return not may_have_fast_tests(collection_path) or None
+    return None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -104,53 +102,24 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, A
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Whole tables and slow tests are played only on request."""
+    """Select the tests, and put them in order."""
     if hasattr(config, "workerinput"):
         items.sort(key=lambda item: item.path)  # the same order in each again
-    if not config.getoption("rounds"):
-        items[:] = [item for item in items if item.get_closest_marker("table") is None]
-    if not sizes_for_tests.whole:
-        items[:] = _quick(items, config.getoption("ci_only"))
+    if _is_fast_tier(config):
+        items[:] = filter(is_fast, items)
+    elif not sizes_for_tests.whole:
+        items[:] = [item for item in items if is_due(item, config.getoption("turn"))]
     if config.getoption("connect"):
         items[:] = [item for item in items if item.get_closest_marker("no_connect") is None]
-    if _is_default_run(config):
-        items[:] = [item for item in items if is_listed(item.nodeid)]
-    if turn := config.getoption("turn"):
-        _rotate(items, turn)
     if (seed := config.getoption("shuffle")) is not None:
         _shuffle(items, random.Random(seed))
     _gather(items)
-
-
-def _rotate(items: list[pytest.Item], turn: int) -> None:
-    """Put the first files of the unit tests last, so that `--minutes` leaves out others in turn."""
-    files = sorted({item.path for item in items if item.nodeid.startswith("tests/unit/")})
-    last = set(files[: turn % (len(files) or 1)])
-    items.sort(key=lambda item: item.path in last)
 
 
 def _shuffle(items: list[pytest.Item], rng: random.Random) -> None:
     """Shuffle the files, and the tests of each. A file stays together, for its fixtures."""
     ranks = {path: rng.random() for path in sorted({item.path for item in items})}
     items.sort(key=lambda item: (ranks[item.path], rng.random()))
-
-
-def _quick(items: list[pytest.Item], ci_only: bool) -> Iterator[pytest.Item]:
-    """The tests that are not slow, and of one that is `slow(sample=n)` every nth case. With
-    `--ci`, also all cases of `slow(ci=True)`, and every nth of `slow(ci=n)`. `ci_only` leaves out
-    those of the default run."""
-    cases: Counter[str] = Counter()
-    for item in items:
-        test = item.nodeid.partition("[")[0]
-        slow = item.get_closest_marker("slow")
-        steps = {"sample": 1} if slow is None else slow.kwargs
-        runs = {run for run, step in steps.items() if step and cases[test] % step == 0}
-        cases[test] += 1
-        if "sample" in runs:
-            if not (ci_only and is_listed(item.nodeid)) or item.get_closest_marker("longer_in_ci"):
-                yield item
-        elif "ci" in runs and sizes_for_tests.ci:
-            yield item
 
 
 def _gather(items: list[pytest.Item]) -> None:
@@ -179,12 +148,15 @@ def _group(item: pytest.Item) -> str:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item) -> bool | None:
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
     """Leave out the tests that would begin after `--minutes`; to skip tens of thousands would take
     minutes too. The time counts from the first test, since to collect all takes long."""
     began = item.config.stash.setdefault(BEGAN, time.monotonic())
     minutes = item.config.getoption("minutes")
-    return True if minutes and time.monotonic() > began + 60 * minutes else None
+    if minutes is None or is_promise(item) or time.monotonic() < began + 60 * minutes:
+        return None
+    item.session._setupstate.teardown_exact(nextitem)
+    return True
 
 
 @pytest.hookimpl(trylast=True)

@@ -4,7 +4,7 @@ import os
 
 import pytest
 from s3_for_tests import KEYS
-from systems_for_tests import DEAR, available, system_class
+from systems_for_tests import SLOW, available, system_class
 
 os.environ["LAKE_SECRET"] = KEYS["secret_access_key"]  # now, so that Spark's processes inherit it
 
@@ -27,7 +27,7 @@ def systems(tmp_path_factory):
 
 
 def case(name):
-    marks = [pytest.mark.slow(ci=DEAR[name])] if name in DEAR else []  # a test's own comes first
+    marks = [pytest.mark.slow] if name in SLOW else []
     return pytest.param(name, marks=[pytest.mark.xdist_group(name), *marks])
 
 

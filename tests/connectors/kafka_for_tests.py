@@ -239,7 +239,7 @@ class Registry(Server):
     def start(self):
         jar = CACHE / "apicurio-2.3.1" / "apicurio-registry-app-2.3.1.Final-runner.jar"
         if not jar.exists():
-            missing(f"Apicurio Registry: run {INSTALL} --registry")
+            missing(f"Apicurio Registry: run {INSTALL}")
         listener = ["-Dquarkus.http.host=127.0.0.1", f"-Dquarkus.http.port={self.port}"]
         self.launch(*listener, "-Dregistry.auth.enabled=false", "-jar", jar)
 

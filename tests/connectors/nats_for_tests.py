@@ -160,8 +160,7 @@ class Nats(Server):
 
 def built(version):
     if not (path := CACHE / f"nats-{version}" / "nats-server").exists():
-        flag = " --newest" if version == NEWEST else ""
-        missing(f"NATS {version}: run tests/connectors/nats_server/install{flag}")
+        missing(f"NATS {version}: run tests/connectors/nats_server/install")
     return path
 
 

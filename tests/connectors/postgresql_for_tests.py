@@ -89,7 +89,7 @@ class Postgresql(System):
     def pooled(self):
         """The URL of a pool that changes, and resets, the session after each transaction."""
         if not program("pgbouncer"):
-            pytest.skip("needs pgbouncer")
+            missing("pgbouncer")
         port = free_port()
         (self.home / "pool.ini").write_text(
             f"[databases]\npostgres = host=127.0.0.1 port={self.port} user=tester "

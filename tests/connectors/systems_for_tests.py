@@ -24,8 +24,8 @@ SYSTEMS = {
     "lakehouse": ("delta_for_tests", "DeltaOnS3"),
     "syslog": ("syslog_for_tests", "Syslog"),
 }
-# To start, so that even their quickest test is slow; and whether CI runs that.
-DEAR = {"postgresql": True, "s3": True, "delta": True, "lakehouse": False}
+# These take so long to start that even their quickest test is slow.
+SLOW = {"postgresql", "s3", "delta", "lakehouse"}
 
 
 class System(ABC):

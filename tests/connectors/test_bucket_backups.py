@@ -7,7 +7,7 @@ from shell_for_tests import answer, run
 
 import activebroker as ab
 
-pytestmark = pytest.mark.xdist_group("s3")
+pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("s3")]
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def test_a_fabric_is_restored_from_a_bucket_and_its_log_moves_there(s3, tmp_path
     assert not any(secret.encode() in e.read_bytes() for e in tmp_path.rglob("*") if e.is_file())
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_what_is_wrong_with_a_backup_is_named_by_its_url(s3):
     url, shown = s3.url("monday"), f"s3://lake/{s3.root}/monday"
     assert "permissions" in run("backup", "data", s3.url("monday", **READ_ONLY), code=2)

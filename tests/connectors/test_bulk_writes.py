@@ -16,6 +16,8 @@ from activebroker.io.files import FileSink
 from activebroker.io.files.output import Body
 from activebroker.io.files.parquet_encoder import ParquetEncoder
 
+pytestmark = pytest.mark.fast
+
 CONTEXT = Context("out", "run", JSON)
 
 

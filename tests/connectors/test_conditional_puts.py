@@ -11,7 +11,7 @@ from activebroker.events import JSON
 from activebroker.io import Context, Url
 from activebroker.io.schemes import sink_at
 
-pytestmark = [pytest.mark.xdist_group("s3"), pytest.mark.slow(ci=True)]
+pytestmark = [pytest.mark.xdist_group("s3"), pytest.mark.slow]
 
 
 @pytest.mark.parametrize("scheme", ["", "delta+"])

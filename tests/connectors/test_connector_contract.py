@@ -1,6 +1,6 @@
 """Each connector keeps the guarantee that it declares, as source and as sink, on its real server.
 
-uv run pytest tests/connectors/test_connector_contract.py -n 0 --slow -k kafka
+uv run pytest tests/connectors/test_connector_contract.py -n 0 --all -k kafka
 uv run pytest tests/connectors/test_connector_contract.py -n 0 -s --rounds 1 --timeout 1800
 """
 
@@ -28,6 +28,8 @@ from contract_for_tests import (
 from file_calls_for_tests import read
 
 import activebroker as ab
+
+pytestmark = pytest.mark.fast
 
 THREE = "atlanta", "dallas", "houston"
 BAD = [b'{"number": 1, "card"', b'{"number": "one", "card": 1, "cents": 50}', b"\xff\xfe"]
@@ -229,6 +231,7 @@ def kill_brokers(pipeline, names, kills, folder, draw):
 
 
 @pytest.mark.slow
+@pytest.mark.promise
 def test_the_broker_is_killed(pipeline, tmp_path, request):
     kill_brokers(pipeline, THREE[:1], 2, tmp_path, random.Random(request.config.getoption("seed")))
 
@@ -255,10 +258,11 @@ def test_five_kills_of_the_broker_and_a_restart_of_the_server(pipeline, tmp_path
         pipeline.check()
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3], ids=["one", "three"])
 def test_ten_kills(pipeline, count, tmp_path, request):
-    kills, seed = 10 * request.config.getoption("rounds"), request.config.getoption("seed")
+    kills = 10 * (request.config.getoption("rounds") or 1)
+    seed = request.config.getoption("seed")
     kill_brokers(pipeline, THREE[:count], kills, tmp_path, random.Random(seed))
     print(f"{len(pipeline.expected())} results; source and sink are {pipeline.guarantees}")
 
@@ -267,7 +271,7 @@ def test_ten_kills(pipeline, count, tmp_path, request):
     ("kills", "output"),
     [
         pytest.param(2, "out.csv.gz", marks=pytest.mark.slow),
-        pytest.param(10, "out.parquet", marks=pytest.mark.table),
+        pytest.param(10, "out.parquet", marks=pytest.mark.slow),
     ],
 )
 def test_files_that_end_give_a_whole_file_though_the_broker_is_killed(kills, output, tmp_path):

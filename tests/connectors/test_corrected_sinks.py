@@ -117,7 +117,7 @@ def test_a_revision_that_waits_for_a_stuck_sink_names_it(fabric, server):
     assert received(server, "/ok") == EVENTS
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.xdist_group("s3")
 def test_a_bucket_sink_is_not_redirected_in_silence(fabric, systems):
     """Its committed events would stay in the old folder, where they wait to be rolled."""

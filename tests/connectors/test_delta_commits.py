@@ -19,7 +19,7 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io.delta import sink, storage
 
 STORED = Path(__file__).with_name("stored") / "delta_1"
-ON_S3 = [pytest.mark.xdist_group("s3"), pytest.mark.slow(ci=True)]
+ON_S3 = [pytest.mark.xdist_group("s3"), pytest.mark.slow]
 
 
 def numbers(path):
@@ -219,7 +219,7 @@ def test_a_table_that_deltalake_cannot_write_fails_the_sink(tmp_path):
         Appending(tmp_path).commit(1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.xdist_group("s3")
 @pytest.mark.parametrize("keys", [READ_ONLY, {"secret_access_key": "hush-but-wrong"}])
 def test_keys_that_cannot_write_fail_the_sink(keys, systems):

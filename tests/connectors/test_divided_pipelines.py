@@ -16,6 +16,8 @@ import activebroker as ab
 from activebroker.core.errors import ApplyFailed, ConnectorFailed, InvalidFilter, InvalidOption
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
 
+pytestmark = pytest.mark.fast
+
 kafka = fixtures.kafka
 BROKERS = ["atlanta", "dallas", "erie"]
 
@@ -295,7 +297,7 @@ def read_at(fabric, url, at, **options):
         return sorted(each.content.at for each in events), bad
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.xdist_group("kafka")
 def test_all_readers_heed_a_group_that_has_offsets_of_some_partitions(kafka, fabric):
     topic = kafka.topic(3)
@@ -311,7 +313,7 @@ def commits(consumer, offset):
         return consumer.commit(offsets=[offset], asynchronous=False)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.xdist_group("kafka")
 def test_a_partition_of_bad_records_fails_no_reader_unless_all_are_bad(kafka, fabric):
     url = f"kafka://{kafka.plain}/{(topic := kafka.topic(3))}"

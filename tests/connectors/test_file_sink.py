@@ -23,6 +23,8 @@ import activebroker as ab
 from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io.files import output, sidecar, staged
 
+pytestmark = pytest.mark.fast
+
 STORED = Path(__file__).with_name("stored") / "files_1"
 KINDS = ["jsonl", "json", "csv", "parquet", "tsv", "jsonl.gz", "json.zst", "csv.gz", "jsonl.zst"]
 
@@ -50,7 +52,7 @@ def refusal(path, **options):
     return raised.value
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_what_is_committed_is_there_once(tmp_path, kind):
     path = tmp_path / "new" / f"out.{kind}"
@@ -68,7 +70,7 @@ def test_what_is_committed_is_there_once(tmp_path, kind):
     assert {each.name for each in path.parent.iterdir()} == {path.name, f".{path.name}.sink"}
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_events_give_a_valid_file_which_later_ones_continue(tmp_path, kind):
     write(path := tmp_path / f"out.{kind}")
@@ -121,7 +123,7 @@ def run_to_end(path, **options):
             writing.sink.finish()
 
 
-@pytest.mark.slow(ci=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["parquet", "json", "jsonl", "csv.gz", "json.zst"])
 @pytest.mark.parametrize("way", ["create", "append", "overwrite", "rolling"])
 def test_a_crash_at_any_step_loses_and_repeats_nothing(tmp_path, kind, way):
@@ -263,7 +265,7 @@ def test_mistakes_are_named(tmp_path):
     assert refusal(path).cause == "damaged"
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["csv", "parquet"])
 def test_a_folder_gets_whole_files_by_size(tmp_path, format):
     with Writing(tmp_path, format=format, roll_bytes=3000) as writing:

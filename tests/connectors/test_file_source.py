@@ -15,6 +15,8 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io import Url
 from activebroker.io.files import FileSource, parquet_reader, sequence, text_reader
 
+pytestmark = pytest.mark.fast
+
 STORED = Path(__file__).with_name("stored") / "files_1"
 TEXTS = ["jsonl", "json", "csv", "tsv"]
 NAMES = [f"{kind}{end}" for kind in TEXTS for end in ("", ".gz", ".zst")] + ["parquet"]
@@ -47,7 +49,7 @@ def failure(path, positions=None, **options):
     return raised.value
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", NAMES)
 def test_a_format_is_known_by_its_name_or_its_content(tmp_path, kind):
     for name in (f"in.{kind}", "in"):
@@ -62,7 +64,7 @@ def test_the_option_wins_over_the_name(tmp_path):
     assert read(tmp_path / "in.json", format="csv").numbers == [0, 1, 2]
 
 
-@pytest.mark.slow(sample=11)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", NAMES)
 def test_from_each_position_the_rest_comes_with_the_same_numbers(tmp_path, kind, small_reads):
     for part in range(2):
@@ -173,7 +175,7 @@ def test_from_its_end_it_continues_with_what_was_appended_or_added(tmp_path, end
         assert read(tmp_path, positions).events == second.events[had:]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["jsonl", "csv.gz", "jsonl.zst", "parquet"])
 @pytest.mark.parametrize("same_head", [False, True])
 def test_a_replaced_file_is_never_resumed_in_the_middle(tmp_path, kind, same_head, small_reads):

@@ -11,9 +11,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from file_calls_for_tests import Reading, append, lines, packed
-from sizes_for_tests import guarding
+from sizes_for_tests import share
 
 from activebroker.io.files import follower
+
+pytestmark = pytest.mark.fast
 
 
 class Following:
@@ -85,7 +87,7 @@ def test_a_file_appears_and_grows_and_half_a_line_waits(tmp_path, logs):
     assert logs.news() == [2, 3]
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["rename", "copytruncate", "compress"])
 def test_the_rest_of_a_rotated_file_comes_first(tmp_path, logs, how):
     append(path := tmp_path / "app.log", lines(1))
@@ -252,11 +254,10 @@ class _Nothing(list):
         pass
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["app.log", ""], ids=["file", "folder"])
-@pytest.mark.longer_in_ci
 def test_whatever_happens_around_crashes_each_line_has_one_number(tmp_path, name):
-    for seed in range(guarding(60)):
+    for seed in range(share(60)):
         draw, numbers = random.Random(seed), count()
         (folder := tmp_path / str(seed)).mkdir()
         (path := folder / "app.log").touch()

@@ -117,7 +117,7 @@ class Trip:
         return REPORTS[2] if is_untyped_cell or (value, found) == (None, "") else "no excuse"
 
 
-@pytest.mark.slow(sample=11, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 @pytest.mark.parametrize("name", FILES + FOLDERS)
 def test_rows_come_back_from_each_file_format(tmp_path, name, seed):
@@ -134,7 +134,7 @@ def test_rows_come_back_from_each_file_format(tmp_path, name, seed):
     trip.check()
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_rows_come_back_from_each_system(system, tmp_path, seed):
     if (urls := system.round_trip_urls()) is None:

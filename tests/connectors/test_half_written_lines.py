@@ -69,6 +69,7 @@ def contents(*readings):
     return [content for each in readings for _, _, content in each.events]
 
 
+@pytest.mark.fast
 def test_a_resumed_run_reads_the_whole_line():
     append(path := Path("sales.csv"), FIRST)
     for _ in range(2):
@@ -95,7 +96,7 @@ def test_a_run_without_data_reads_the_line():
     assert copy() == "" and cents() == [500, 12]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_pipeline_waits_too_but_not_for_the_last_row_of_a_table():
     Path("shop.py").write_text(PIPELINE)
     Path("prices.csv").write_text("id,price\n3,1\n2,1\n1,1")
@@ -107,7 +108,7 @@ def test_a_pipeline_waits_too_but_not_for_the_last_row_of_a_table():
     assert cents() == [500, 12345, 700]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [FileSource, PeriodicSource])
 @pytest.mark.parametrize("name", TEXTS)
 def test_a_file_that_is_cut_at_any_byte_gives_the_same_records(name, kind):

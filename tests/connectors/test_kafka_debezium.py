@@ -25,7 +25,7 @@ from activebroker.io.payloads import Transcoded, Undecodable, UnusableSchema
 from activebroker.windows import Aggregate, Count, Tumbling
 from predicate_extract import TRUE
 
-pytestmark = pytest.mark.xdist_group("kafka")
+pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("kafka")]
 kafka, calls = fixtures.kafka, fixtures.calls
 TOAST, TIME = "__debezium_unavailable_value", "io.debezium.time."
 DECIMAL = {"name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}}

@@ -71,7 +71,6 @@ def test_no_partition_is_idle_while_the_cluster_hangs(kafka, fabric):
         assert next(iter(events)).content.n == 3
 
 
-@pytest.mark.slow(ci=True)
 def test_the_first_records_of_an_added_partition_are_in_time(kafka, fabric, monkeypatch):
     monkeypatch.setattr("activebroker.io.kafka.selection.REFRESH", 3600)
     topic, readings = kafka.topic(1), fabric.channel("readings", ab.Json)

@@ -101,7 +101,6 @@ def test_the_partitions_of_a_topic_are_the_suppliers_of_a_window(kafka, tmp_path
     assert [json.loads(each)["n"] for each in ended.stdout.splitlines()] == [1000] * 3
 
 
-@pytest.mark.slow
 def test_a_folder_of_sigma_rules_runs_on_a_topic(kafka, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     kafka.send(topic := kafka.topic(), orders(1, 2, 3))

@@ -11,6 +11,8 @@ from activebroker.io.kafka import KafkaSink, KafkaSource
 from activebroker.io.kafka.settings import Options, client_config, options_of
 from activebroker.io.schemes import sink_at, source_at
 
+pytestmark = pytest.mark.fast
+
 
 def config(text):
     url = Url.parse(text)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from file_calls_for_tests import Reading, append, lines
-from sizes_for_tests import guarding
+from sizes_for_tests import share
 from test_followed_files import Following, follow, rotate  # noqa: F401 - a fixture
 
 from activebroker.io.files import follower, locator
@@ -53,7 +53,7 @@ def quiet(logs):
     assert logs.news() == []
 
 
-@pytest.mark.slow(sample=25, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["rename", "copytruncate"])
 @pytest.mark.parametrize("scheme", NAMES)
 def test_each_line_comes_once_from_a_folder(tmp_path, files, scheme, how):
@@ -75,7 +75,7 @@ def test_each_line_comes_once_from_a_folder(tmp_path, files, scheme, how):
         append(waiting, lines(2 * day + 1))
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["log4j", "logback", "kubelet"])
 def test_files_that_came_and_went_unseen_are_read(tmp_path, logs, scheme):
     append(path := tmp_path / "app.log", lines(0))
@@ -118,7 +118,7 @@ def test_a_line_that_is_flushed_in_two_parts_stays_whole(tmp_path, logs, monkeyp
     assert logs.news() == [2, 3]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [2, 200])
 def test_nul_bytes_after_a_truncation_are_skipped(tmp_path, logs, first):
     with (path := tmp_path / "app.log").open("wb", buffering=0) as writer:
@@ -271,9 +271,8 @@ def test_a_stored_position_with_rotated_files(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["app.log", ""], ids=["file", "folder"])
-@pytest.mark.longer_in_ci
 def test_late_writes_and_crashes_give_each_line_one_number(tmp_path, name):
-    for seed in range(guarding(80)):
+    for seed in range(share(80)):
         draw, numbers, clock = random.Random(seed), count(1), count(2 * 10**18 + 1, 1000)
         (folder := tmp_path / str(seed)).mkdir()
         path, rotated, days = folder / "app.log", [], count(1)

@@ -231,7 +231,7 @@ MORE = [Scene.freeze, Scene.withhold_answer]
 @pytest.mark.parametrize(
     "faults",
     [
-        pytest.param(FAULTS, id="each kind", marks=pytest.mark.slow(ci=True)),
+        pytest.param(FAULTS, id="each kind", marks=pytest.mark.slow),
         pytest.param(FAULTS * 4 + MORE * 2, id="twenty", marks=pytest.mark.slow),
     ],
 )

@@ -21,6 +21,8 @@ from activebroker.io.protobuf import load
 from activebroker.io.topics import MQTT, Template
 from predicate_extract import TRUE, Predicate
 
+pytestmark = pytest.mark.fast
+
 kafka, registry = avro.kafka, avro.registry
 ON_KAFKA = pytest.mark.xdist_group("kafka")
 BARE = {b"29.7": 29.7, b" 9.50\n": 9.5, b"57": 57, b"-1e3": -1000.0, b"false": False, b"null": None}

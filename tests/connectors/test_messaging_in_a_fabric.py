@@ -247,7 +247,7 @@ class Stopping(ab.FIFOFilter):
         raise ValueError
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("weather", [case("mqtt", "?version=3.1.1")], indirect=True)
 def test_a_stopped_filter_fills_a_servers_window_for_a_bounded_time(weather, tmp_path, monkeypatch):
     monkeypatch.setattr("activebroker.io.driver.committer.STOPPED_FILTER_TIMEOUT", 0.2)

@@ -20,7 +20,7 @@ from activebroker.io import Url, messages
 from activebroker.io.mqtt import MqttSink, MqttSource
 from predicate_extract import FALSE
 
-pytestmark = pytest.mark.xdist_group("mqtt")
+pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("mqtt")]
 versions = pytest.mark.parametrize("version", ["5", "3.1.1"])
 TEMPLATE = "w/{region}/{kind}"
 OPEN = "allow_anonymous true\n"

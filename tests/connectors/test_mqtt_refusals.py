@@ -50,7 +50,7 @@ def regions(number):
     ids=repr,
 )
 @pytest.mark.parametrize("first", [0, 5])
-@pytest.mark.slow(sample=18, ci=3)
+@pytest.mark.slow
 def test_a_sink_waits_while_the_server_takes_nothing(how, options, first):
     take = refusing(how, lambda attempt, _: first <= attempt < 30)
     with Scripted(take=take) as server, writing(server.url(), **options) as sink:
@@ -59,7 +59,7 @@ def test_a_sink_waits_while_the_server_takes_nothing(how, options, first):
 
 
 @pytest.mark.parametrize("how", [0x97, End(0x96)], ids=repr)
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 def test_a_rate_limit_is_spent_on_new_events_in_order(how):
     take = refusing(how, lambda attempt, _: 10 <= attempt < 60 or (attempt > 60 and attempt % 3))
     with Scripted(take=take) as server, writing(server.url()) as sink:
@@ -100,7 +100,7 @@ def test_a_lasting_refusal_is_shown_and_the_sink_continues_where_it_was(monkeypa
     ids=repr,
 )
 @pytest.mark.parametrize("bad", [0, 2])
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 def test_a_message_that_is_refused_for_itself_costs_only_itself(how, options, bad):
     take = refusing(how, lambda _, n: n == bad)
     with Scripted(take=take) as server, writing(server.url(), **options) as sink:
@@ -122,7 +122,7 @@ def test_a_lone_first_message_is_blamed_only_after_a_time(monkeypatch):
     + [(code, {}, "unsupported") for code in (0x81, 0x82, 0x84, 0x95)]
     + [(0x9D, {}, "invalid"), (3, V3, None), (4, V3, "login_refused"), (5, V3, "login_refused")],
 )
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 def test_refused_connections(connect, code, options, cause):
     with (
         Scripted(admit=lambda: code) as server,

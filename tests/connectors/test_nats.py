@@ -16,7 +16,7 @@ from activebroker.core.errors import ConnectorFailed, InvalidOption
 from activebroker.io import Context, Url, messages
 from activebroker.io.nats import NatsSink, NatsSource
 
-pytestmark = pytest.mark.xdist_group("nats")
+pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("nats")]
 windows = pytest.mark.parametrize("window", [1, 256])
 TEMPLATE = "w.{region}.{kind}"
 REGIONS = ["eu", "us", "as", "af"]
@@ -84,7 +84,7 @@ def test_a_source_may_start_at_the_end_or_end_there(server, url):
         until(lambda: reader.source.read(0.05) is None, "the source ends")
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("jetstream", [True, False])
 @pytest.mark.parametrize("wanted", [["eu"], ["eu", "af"]])
 def test_unwanted_messages_never_leave_the_server(server, url, wanted, jetstream):
@@ -180,7 +180,7 @@ def test_what_is_not_read_stays_at_the_server(server, url):
         assert first + reader.through(299) == list(range(300))
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", ["TRUE", "region IN ('eu', 'us')"])
 @pytest.mark.parametrize("reopened", [True, False])
 def test_messages_that_were_deleted_unread_are_reported(server, wanted, reopened):

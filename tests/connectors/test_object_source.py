@@ -134,7 +134,7 @@ def small_blocks(monkeypatch):
     monkeypatch.setattr(parquet_reader, "FETCHED", 30_000)
 
 
-@pytest.mark.slow(sample=9, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FORMATS)
 def test_each_format_resumes_in_the_middle(s3, small_blocks, name):
     s3.store.put(name, FORMATS[name](range(600)))
@@ -227,7 +227,7 @@ def test_nothing_is_read_before_its_plan_is_committed(s3):
         assert not any(len(e.block) for _ in range(9) for e in reader.source.read(0))
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a.jsonl", "a.parquet"])
 @pytest.mark.parametrize("follow", [False, True])
 @pytest.mark.parametrize("deletes", [False, True])
@@ -248,7 +248,7 @@ def test_an_object_changes_while_it_is_read(s3, small_blocks, caplog, name, foll
             assert read(s3.url(""), reader.positions[-1]) == [-1]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a.csv", "a.jsonl.gz", "a.jsonl.zst", "a.parquet"])
 @pytest.mark.parametrize("limit", [5000, 120_000])
 def test_a_network_error_is_no_damage(s3, small_blocks, monkeypatch, name, limit):
@@ -304,7 +304,7 @@ def test_a_table_is_read_only_while_its_files_are_its_rows(s3, below):
         read(s3.url(f"u/{below}"))
 
 
-@pytest.mark.slow(sample=3, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a.csv", "a.jsonl.gz", "a.parquet"])
 def test_a_run_infers_the_type_and_ends(s3, tmp_path, name):
     def run(path, to=tmp_path / "out.jsonl"):
@@ -320,7 +320,7 @@ def test_a_run_infers_the_type_and_ends(s3, tmp_path, name):
     assert json.loads((tmp_path / "out.jsonl").read_text())["n"] == 6
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("follow", [False, True])
 def test_a_table_is_whole_before_its_first_lookup(s3, follow):
     for n in range(20):
@@ -388,7 +388,7 @@ def listing(times):
     return {each.id: each for each in versions}
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_each_object_is_planned_once_across_restarts(monkeypatch, seed):
     monkeypatch.setattr(ledger, "PLANNED", 3)

@@ -12,7 +12,7 @@ from s3_for_tests import KEYS, READ_ONLY
 from activebroker.core.errors import InvalidOption, LogUnavailable
 from activebroker.io.stores import folder, is_store_url, log_url, store_at
 
-ON_S3 = [pytest.mark.xdist_group("s3"), pytest.mark.slow(ci=True)]
+ON_S3 = [pytest.mark.xdist_group("s3"), pytest.mark.slow]
 
 
 @pytest.fixture(params=["folder", pytest.param("s3", marks=ON_S3)])
@@ -67,7 +67,7 @@ def test_one_of_racing_swaps_wins(store, rounds):
                 tag = winner[1]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("creates", [True, False])
 def test_a_writer_frozen_at_any_line_neither_blocks_nor_undoes_its_successor(tmp_path, creates):
     def frozen_at(line):
@@ -109,7 +109,7 @@ def test_a_folder_keeps_no_leftovers(tmp_path):
 
 
 @pytest.mark.xdist_group("s3")
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_keys_are_resolved_again_after_a_refusal(systems, monkeypatch):
     store = store_at(log_url(systems("s3").url("log", **{k: f"${{{k}}}" for k in KEYS})))
     with pytest.raises(LogUnavailable, match="access_key_id is not set"):

@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 from activebroker.cli import app
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "months"),
     [

@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 import pydantic
 import pytest
 from file_calls_for_tests import Reading, Row, Writing, read, write
-from sizes_for_tests import guarding
+from sizes_for_tests import share
 
 import activebroker as ab
 from activebroker.events import ANY, JSON
@@ -22,6 +22,8 @@ from activebroker.records import type_from
 from predicate_extract import Predicate
 from predicate_extract.algebra.predicate import And, Compare, In, IsNull, Not, Or, Truthy
 from predicate_extract.algebra.terms import Const, Field
+
+pytestmark = pytest.mark.fast
 
 
 class Side(enum.Enum):
@@ -94,11 +96,10 @@ def is_wanted(predicate, content):
         return True
 
 
-@pytest.mark.slow(ci=True)
-@pytest.mark.longer_in_ci
+@pytest.mark.slow
 def test_no_wanted_row_is_skipped_and_rows_keep_their_numbers(tmp_path):
     path, skipped = tmp_path / "in.parquet", 0
-    for seed in range(guarding(160)):
+    for seed in range(share(160)):
         draw = random.Random(seed)
         names = draw.sample(list(VALUES), 2)
         table = pa.table({name: column(draw, name) for name in names})
@@ -111,7 +112,7 @@ def test_no_wanted_row_is_skipped_and_rows_keep_their_numbers(tmp_path):
             left_out = [everything[seq] for seq in everything.keys() - some.keys()]
             assert not any(is_wanted(predicate, each) for each in left_out), (seed, predicate)
             skipped += len(left_out)
-    assert skipped > 5 * guarding(160)
+    assert skipped > 5 * share(160)
 
 
 def test_only_the_row_groups_that_may_match_are_read(tmp_path):

@@ -106,6 +106,7 @@ def text_part(folder, name, text=None):
     (folder / name).write_text(text or TEXTS[name])
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("name", TEXTS)
 def test_json_and_csv_get_the_columns_of_their_folders(tmp_path, name):
     text_part(tmp_path / "flat", name)
@@ -150,7 +151,7 @@ def test_a_column_of_the_file_wins(tmp_path):
     assert contents(tmp_path, cls=JSON, wanted=where_of("n = 1", JSON)) == [{"n": 1}]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("type", [EventType.of(Sale), JSON], ids=["typed", "Json"])
 @pytest.mark.parametrize(
     ("where", "numbers"),
@@ -199,6 +200,7 @@ def test_a_folder_with_the_name_of_a_foreign_format_is_refused(tmp_path):
         write(f"{tmp_path}/out.avro/", 1)
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("below", ["", "**/*.parquet"])
 @pytest.mark.parametrize(
     ("marker", "data", "name"),
@@ -216,7 +218,7 @@ def test_a_table_with_versions_is_refused(tmp_path, marker, data, name, below):
         read(tmp_path / below)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("below", ["", "**/*.parquet"])
 @pytest.mark.parametrize("has_commits", [True, False])
 def test_a_delta_table_is_read_only_while_its_files_are_its_rows(tmp_path, below, has_commits):

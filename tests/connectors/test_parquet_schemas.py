@@ -179,7 +179,7 @@ def assert_same(table, expected):
     assert [name for name in table.schema.names if table[name] != expected[name]] == []
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [(), ("Rebuilt",), ("--where", "id != 2")])
 def test_a_copy_has_the_types_and_values_of_its_source(more):
     pq.write_table(TABLE, "in.parquet")
@@ -188,7 +188,7 @@ def test_a_copy_has_the_types_and_values_of_its_source(more):
     assert_same(copied("in.parquet", *more), expected)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [(), ("--type=json",)])
 def test_each_type_is_written_as_json(more):
     pq.write_table(TABLE, "in.parquet")
@@ -206,7 +206,7 @@ def test_each_type_is_written_as_csv():
         assert value == (cell if isinstance(value, str) else json.loads(cell or "null")), name
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [(), ("--where", "id > 5")])
 def test_without_rows_a_copy_has_the_schema(more):
     pq.write_table(TABLE if more else TABLE[:0], "in.parquet")
@@ -274,7 +274,7 @@ def test_only_real_nanoseconds_add_a_field():
     assert rows("in.parquet", "has_one_field") == [{"at": "2026-01-01T00:00:00"}]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "more", [("nested",), ("as_dict",), ("as_object",), ("--where", "tags.color = 'red'")]
 )
@@ -293,7 +293,7 @@ def test_filters_read_nested_columns(more):
     assert rows("in.parquet", *more) == [second | {"tags": {"color": "red"}}]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "at", [pa.array([1, 2], pa.timestamp("ns")), pa.array(["1970-01-01T00:00:00"] * 2)]
 )
@@ -400,7 +400,7 @@ def test_a_declared_timestamp_is_rounded_down_with_one_warning(caplog):
     assert len(caplog.messages) == 1 and "'at' has nanoseconds" in caplog.text
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("unit", "values"),
     [

@@ -7,6 +7,8 @@ from file_calls_for_tests import Reading, append, lines, packed, read
 
 from activebroker.io.files.finisher import PeriodicSource
 
+pytestmark = pytest.mark.fast
+
 
 def run(path, before=None):
     return read(path, before and before.positions, kind=PeriodicSource)

@@ -58,7 +58,7 @@ def test_a_trickle_is_delivered_while_the_pipe_is_open(pipe, head, row, end):
     assert reading.source.guarantee == "at most once" and reading.positions == {}
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["", ".gz", ".zst", ".parquet"])
 def test_much_comes_through_a_pipe(pipe, end):
     reader, writer = pipe

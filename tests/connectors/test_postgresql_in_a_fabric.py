@@ -24,7 +24,7 @@ from activebroker.io import Url
 from activebroker.io.postgresql import PostgresSink
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
 
-pytestmark = pytest.mark.xdist_group("postgresql")
+pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("postgresql")]
 pg = fixtures.pg
 
 
@@ -35,7 +35,7 @@ class Payment:
     at: Annotated[datetime, ab.Zone("UTC")]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"follow": True, "increasing": "at", "poll_seconds": 999}])
 def test_a_lookup_table_is_whole_when_it_is_first_read(pg, options):
     pg.sql("""CREATE TABLE t AS SELECT id, id AS at FROM generate_series(1, 12000) id;
@@ -53,7 +53,7 @@ def test_a_lookup_table_is_whole_when_it_is_first_read(pg, options):
             assert table[1]["at"] == 20000
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("type", [Payment, ab.Json])
 def test_windows_and_maps_are_written(pg, type):
     if type is ab.Json:  # its windows have epoch seconds
@@ -94,7 +94,7 @@ def test_a_commit_whose_answer_is_lost_is_not_repeated(pg):
     assert [each["number"] for each in pg.server.written()] == [0, 1]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_row_that_is_refused_only_when_it_is_written_again_is_reported(pg):
     pg.sql("CREATE TABLE t (id int PRIMARY KEY)")
 
@@ -160,7 +160,7 @@ def test_the_recipe(pg, systems, tmp_path, monkeypatch):
     assert pg.sql("SELECT card, payments, cents FROM totals") == [("a", 2, 10)] * 2
 
 
-@pytest.mark.slow(sample=99, ci=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wrong", "how"),
     [
@@ -221,7 +221,7 @@ def test_a_sink_whose_url_is_corrected_writes_its_waiting_events(pg, tmp_path, w
             await_rows(15)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_sink_that_has_written_continues_in_another_table_without_a_repeat(pg):
     pg.sql("CREATE TABLE t (id bigint); CREATE TABLE u (id bigint)")
 
@@ -243,7 +243,7 @@ def test_a_sink_that_has_written_continues_in_another_table_without_a_repeat(pg)
         assert not fabric.channel("rows").gaps()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_variable", [False, True])
 def test_a_correction_that_is_wrong_too_fails(pg, monkeypatch, is_variable):
     pg.sql("CREATE TABLE t (id bigint)")
@@ -264,7 +264,7 @@ def test_a_correction_that_is_wrong_too_fails(pg, monkeypatch, is_variable):
         assert pg.sql("SELECT id FROM t ORDER BY id") == [(0,), (1,)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["a", ["a", "b"]], ids=["whole", "divided"])
 def test_a_sink_that_a_rollback_brings_back_skips_nothing_by_its_old_mark(pg, at):
     """The filter upstream begins anew, and counts its output from 0 again."""

@@ -88,7 +88,7 @@ FULL = Everything(
 )
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize(
     "contents",
@@ -123,7 +123,7 @@ def test_a_type_gains_a_field(pg):
     assert [at for (at,) in pg.sql("SELECT at FROM t")] == [None, None, None, date.max, None]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize("make", [Item, dict])
 def test_awkward_values_stay_text(pg, key, make):
@@ -167,7 +167,7 @@ def test_an_existing_table_converts_values_and_fills_in_the_rest(pg, key):
     assert second["note"] == "none"
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @BOTH
 def test_a_value_is_stored_alike_whatever_else_its_batch_has(pg, key):
     types = "int", "numeric", "real", "text", "bool", "jsonb", "timestamp", "timestamptz", "text[]"
@@ -205,7 +205,7 @@ def test_a_view_takes_rows_and_none_gets_a_serial(pg):
     assert pg.reader(table="v").ids() == [1, 7, 8]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_batch_of_changes_has_the_effect_of_one_after_the_other(pg):
     pg.sql("CREATE TABLE t (a int, b text, x int, y int, PRIMARY KEY (a, b))")
     sink, draw, model = pg.sink(key="a,b"), random.Random(1), {}
@@ -249,7 +249,7 @@ def test_a_table_that_refuses_all_rows_fails_the_sink_at_each_attempt(pg):
         assert sink.open(ab.io.Context("out", "id1", batch.type)) == b"1"
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("states", "error"),
     [
@@ -370,7 +370,7 @@ class Result:
     v: ab.Json
 
 
-@pytest.mark.slow(sample=6, ci=2)
+@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize("cls", [dict, Result])
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ def test_ties_across_pages_and_polls_and_nulls_come_once(pg, key):
     assert reader.ids() == [-2, 0] and not reader.ids()
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @KEYS
 @pytest.mark.parametrize("at", ["id / 7", "1", "NULL", None])
 def test_a_restart_after_any_page_loses_nothing(pg, key, at):

@@ -25,6 +25,8 @@ from activebroker.io.schemes import sink_at, source_at
 from activebroker.records.encoders import plain_contents
 from predicate_extract import TRUE
 
+pytestmark = pytest.mark.fast
+
 ORDER = {
     "n": 2**63 - 1,
     "rebate": 0,

@@ -44,6 +44,7 @@ def cells(folder):
     return [row for each in files for row in csv.DictReader(each.read_text().splitlines())]
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("name", "options"),
     [("a.csv", {}), ("a.csv/", {"roll_bytes": 1}), ("a.csv/", {"partition_by": "phone"})],
@@ -62,6 +63,7 @@ def test_a_changed_name_of_a_column_is_reported(write):
     assert "'@timestamp'" in "".join(write("a.csv", [{"@timestamp": 1}]))
 
 
+@pytest.mark.fast
 def test_the_guard_leaves_bytes_and_durations_readable(write, tmp_path):
     @dataclass
     class Signed:

@@ -65,7 +65,7 @@ def restore():
 
 
 @FILTERS
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_crash_after_the_commit_of_the_sink(filter, times, is_removed, monkeypatch):
     run(filter)
@@ -136,7 +136,7 @@ def test_a_rotation_out_of_sight_is_a_gap(rotated):
 
 
 @FILTERS
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 def test_a_new_file_after_a_restore(filter, times):
     run(filter)
     back_up()
@@ -149,7 +149,7 @@ def test_a_new_file_after_a_restore(filter, times):
 
 
 @FILTERS
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_restore_that_undoes_an_upgrade(filter, times):
     run(filter, A)
     back_up()
@@ -162,7 +162,7 @@ def test_a_restore_that_undoes_an_upgrade(filter, times):
         assert run(filter, A, upgrade) == (expected, {"restored"})
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @expects_gaps("restored")
 def test_a_subscription_from_a_reused_position_gets_a_gap():
     def told(count):

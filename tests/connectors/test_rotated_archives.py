@@ -225,7 +225,7 @@ def open_partitions(reading):
     return [name for name, has_ended in last.items() if not has_ended]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [0, 11], ids=["new", "with archives"])
 @pytest.mark.parametrize(
     ("live", "name"),

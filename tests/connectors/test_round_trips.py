@@ -246,7 +246,7 @@ def is_same(found, value):
 def case(*ends):
     has_kafka = not {Avro, Debezium}.isdisjoint(ends)
     marks = [pytest.mark.xdist_group("kafka" if has_kafka else "postgresql")]
-    marks += [pytest.mark.slow(ci=not has_kafka)] * (has_kafka or Delta in ends)
+    marks += [pytest.mark.slow] * (has_kafka or Delta in ends)
     return pytest.param(*ends, marks=marks)
 
 

@@ -21,7 +21,7 @@ from activebroker.io.kafka.debezium import Debezium
 from activebroker.io.kafka.stand_ins import possible_stand_ins
 from activebroker.windows import Aggregate, Count, Global
 
-pytestmark = pytest.mark.xdist_group("kafka")
+pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("kafka")]
 kafka, calls = fixtures.kafka, fixtures.calls
 UNWRAP = {"unwrap": "debezium", "follow": False}
 

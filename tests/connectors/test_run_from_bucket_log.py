@@ -10,7 +10,7 @@ import activebroker as ab
 from activebroker.cli import app
 from activebroker.core.errors import ConnectorFailed
 
-pytestmark = [pytest.mark.xdist_group("s3"), pytest.mark.slow(ci=True)]
+pytestmark = [pytest.mark.xdist_group("s3"), pytest.mark.slow]
 
 
 @dataclass

@@ -15,7 +15,7 @@ from activebroker.io.bulk.resumption import Resumption
 from activebroker.io.bulk.run_marks import LIFETIME, RunMarks
 from activebroker.io.schemes import sink_at
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 CONTEXT = Context("out", "ofafabric", JSON)
 
 

@@ -37,7 +37,7 @@ def check_refuses(run, count):
     assert (run("--append").returncode, count()) == (0, 4)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pipeline", [False, True])
 def test_a_partitioned_folder_is_refused(tmp_path, is_pipeline):
     run = runner(tmp_path, f"file://{tmp_path}/out/?partition_by=day", is_pipeline)

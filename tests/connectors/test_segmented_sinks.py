@@ -38,7 +38,7 @@ pytestmark = pytest.mark.xdist_group("s3")
 STORED = Path(__file__).with_name("stored") / "segments_1"
 BY_TEXT = {"format": "parquet", "partition_by": "text"}
 in_a_bucket = pytest.mark.parametrize(
-    "place", [pytest.param("s3", marks=pytest.mark.slow(ci=True))], indirect=True
+    "place", [pytest.param("s3", marks=pytest.mark.slow)], indirect=True
 )
 locally = pytest.mark.parametrize("place", ["local"], indirect=True)
 
@@ -94,7 +94,7 @@ class Place:
         return [e for e in self.copy().rglob("*") if e.is_file() and "_activebroker" not in e.parts]
 
 
-@pytest.fixture(params=["local", pytest.param("s3", marks=pytest.mark.slow(ci=True))])
+@pytest.fixture(params=["local", pytest.param("s3", marks=pytest.mark.slow)])
 def place(request, systems, tmp_path):
     return Place(tmp_path, systems("s3") if request.param == "s3" else None)
 
@@ -471,7 +471,7 @@ def test_dictionaries_that_cannot_be_merged_are_sorted_apart():
     assert pa.concat_tables(found)["c"].to_pylist() == texts[0][::2] + texts[1][::2]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"partition_by": "odd"}])
 @pytest.mark.parametrize("at", [None, "atlanta"])
 def test_a_program_with_a_data_directory_rolls_when_it_ends(tmp_path, options, at):
@@ -494,7 +494,7 @@ os._exit(0)
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_restarted_sink_rolls_without_a_new_event(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "rows.jsonl").write_text('{"a": 1, "b": 2}\n')
@@ -505,7 +505,7 @@ def test_a_restarted_sink_rolls_without_a_new_event(tmp_path, monkeypatch):
             assert [json.loads(each.read_text())["b"] for each in tmp_path.glob(files)] == [2]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_moved_sink_rolls_without_a_new_event(place):
     shared = {} if place.s3 else {"shared": True}
     with ab.Fabric(["atlanta", "boston"]) as fabric:
@@ -557,7 +557,7 @@ class Wider:
     text: str
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_next_program_publishes_what_was_acknowledged(place):
     subprocess.run([sys.executable, "-c", NEVER_RESUMED, str(place.url())], check=True, timeout=120)
     assert not place.files()
@@ -566,6 +566,7 @@ def test_the_next_program_publishes_what_was_acknowledged(place):
         assert place.numbers() == [0, 1, 2]
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("format", ["parquet", "csv", "jsonl"])
 def test_a_sink_that_resumes_after_all_keeps_its_mark(place, format):
     options = {"format": format, "partition_by": "text"}

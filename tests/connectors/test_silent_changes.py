@@ -27,7 +27,7 @@ def texts(pg, table):
     return pg.sql(f"SELECT whole::text FROM {table} whole ORDER BY id")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_intervals_and_documents_come_back_from_delta(pg, tmp_path):
     pg.sql(f"""CREATE TABLE t (id int, took interval, laps interval[], doc jsonb, docs jsonb[]);
         INSERT INTO t VALUES (1, '1.5 s', '{{-1:00,NULL}}', '{{"a": {LONG}}}', '{{[1]}}'),
@@ -37,7 +37,7 @@ def test_intervals_and_documents_come_back_from_delta(pg, tmp_path):
     assert texts(pg, "u") == texts(pg, "t")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_delta_column_that_is_added_keeps_its_unit_through_compaction(tmp_path):
     source, output, second = tmp_path / "in.parquet", tmp_path / "out.parquet", timedelta(0, 1)
     for unit in (None, "ms", "us"):
@@ -53,7 +53,7 @@ def test_a_delta_column_that_is_added_keeps_its_unit_through_compaction(tmp_path
     assert pq.read_table(output).drop_null().to_pylist() == [expected] * 2
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_integers_of_delta_are_intervals_only_with_a_stored_unit(pg, tmp_path):
     pg.sql("CREATE TABLE t (id int, laps interval[])")
     stored = {"activebroker.types.v1": '{"$[]": "duration[ms]"}'}
@@ -90,7 +90,7 @@ def test_an_inferred_type_rounds_no_number_for_parquet(tmp_path, name, header, l
     assert pq.read_table(output)["v"].to_pylist() == [0.1 + 0.2, *[19.9] * 5]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "kept", "changed"),
     [

@@ -187,7 +187,6 @@ def test_parquet_columns(case, spark, tmp_path):
     check_rows(tmp_path, make_dataclass("Row", [("x", annotation)], frozen=True), is_scanned)
 
 
-@pytest.mark.slow(ci=True)
 def test_parquet_from_pandas_with_a_missing_column(spark, tmp_path):
     frame = pd.DataFrame({"zip": pd.Categorical(["a", "b"]), "at": pd.to_datetime([NOON] * 2)})
     frame.assign(floor=[2, 3]).set_index("floor").to_parquet(tmp_path / "1.parquet")

@@ -15,6 +15,8 @@ from activebroker.events import JSON
 from activebroker.io import Context, Url, syslog
 from predicate_extract import TRUE
 
+pytestmark = pytest.mark.fast
+
 
 @contextmanager
 def listening(protocol, port=None, **options):

@@ -267,7 +267,7 @@ def test_the_time_is_that_of_a_window_with_any_type():
                 assert [each.content.n for each in results] == [2, 6]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "encoding"), [("\n", "utf-8"), ("\r\n", "utf-16"), ("\r", "utf-8")]
 )
@@ -469,7 +469,7 @@ def test_only_the_first_line_and_those_with_the_literals_are_parsed(format, filt
     assert [each.line for each in decode(block, JSON, extract(filter).predicate)[1]] == [1, 3]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_recipe_reports_five_failed_logins(tmp_path):
     failed = "Failed password for invalid user a from b from {} port 22 ssh2".format
     messages = [failed("203.0.113.1"), failed("2001:db8::1"), "Accepted publickey for ann"]

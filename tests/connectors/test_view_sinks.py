@@ -126,7 +126,6 @@ def test_a_composite_key_is_read_back(kafka, fabric):
 
 
 @on_postgresql
-@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("has_failed", [False, True])
 def test_a_named_sink_writes_all_rows_to_another_table(pg, fabric, has_failed):
     pg.sql("CREATE TABLE t (id bigint PRIMARY KEY); CREATE TABLE u (id bigint PRIMARY KEY)")
@@ -157,7 +156,6 @@ def test_a_named_sink_writes_all_rows_to_another_table(pg, fabric, has_failed):
 
 
 @on_postgresql
-@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("name", [None, "o"])
 def test_a_sink_that_a_rollback_brings_back_writes_all_rows(pg, fabric, name):
     pg.sql("CREATE TABLE t (id bigint PRIMARY KEY); CREATE TABLE u (id bigint PRIMARY KEY)")

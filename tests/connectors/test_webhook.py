@@ -87,6 +87,7 @@ def test_the_url_arrives_unchanged_and_loopback_needs_no_proxy(channel, server, 
     assert (bodies(server), len(server.connections)) == (numbered(3), 1)
 
 
+@pytest.mark.fast
 def test_values_stay_text_in_the_url(channel, server):
     values = [*ODD, "..", ".", "", None, "x" * 9000]
     errors = deliver(channel, server.url + "/a/{v}?q={v}", [*({"v": v} for v in values), {}])
@@ -97,6 +98,7 @@ def test_values_stay_text_in_the_url(channel, server):
     assert all(cause in error for cause, error in zip(causes, errors, strict=True))
 
 
+@pytest.mark.fast
 def test_values_stay_text_in_headers(channel, server):
     events = [{"v": v} for v in [*ODD, "x" * 9000]]
     nul, newline, long = deliver(channel, server.url, events, headers={"V": "{v}"})
@@ -104,6 +106,7 @@ def test_values_stay_text_in_headers(channel, server):
     assert [e.headers["V"].encode("latin-1").decode() for e in server.seen] == ODD[:1] + ODD[3:]
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     "body",
     [
@@ -180,7 +183,7 @@ def test_a_batch_has_one_url(channel, server):
     assert len({key for each in bodies(server) for [key] in each}) == 6
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "options"), [(400, {}), (413, {}), (500, {"retries": 2})])
 def test_only_the_refused_events_of_a_batch_are_dead_letters(channel, server, status, options):
     bad = {0, 1, 2, 3, 17, 39}
@@ -201,7 +204,7 @@ def test_a_404_is_the_fault_of_the_event_that_names_the_url(channel, server):
     assert len(deliver(channel, server.url + "/{n}", numbered(3))) == 1
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "count"), [(307, 1), (401, 1), (404, 1), (400, 3), (400, 50)])
 def test_a_fault_of_all_events_keeps_the_position(channel, server, status, count):
     server.answer = lambda seen: 200 if seen.headers["A"] else (status, {"Location": "/b"}, "no")
@@ -249,7 +252,7 @@ def test_dead_letters_are_replayed(channel, server):
     assert [each["n"] for each in bodies(server)] == [0, 2, 4, 6, 1, 3, 5]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [None, 3])
 def test_only_the_failed_request_is_repeated_with_its_key(channel, server, batch):
     draw = random.Random(1)
@@ -277,7 +280,7 @@ def test_no_answer_holds_the_sink_for_ever(channel, server):
     assert [each.json["n"] for each in server.seen[:3]] == [0, 0, 0] and not answers
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_counted", [False, True])
 @pytest.mark.parametrize("wait", [None, "900.5", formatdate(2**32, usegmt=True)])
 def test_a_backlog_holds_up_no_move_and_no_close(channel, server, wait, is_counted):
@@ -298,7 +301,7 @@ def test_a_backlog_holds_up_no_move_and_no_close(channel, server, wait, is_count
     assert len({each.key for each in server.seen}) == len(set(expected))
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", ["sink", "its channel"])
 @pytest.mark.parametrize("to_file", [False, True])
 def test_closing_waits_for_the_filters_above(channel, server, tmp_path, closed, to_file):

@@ -7,6 +7,8 @@ from test_examples import load
 
 import activebroker as ab
 
+pytestmark = pytest.mark.fast
+
 
 @pytest.fixture(scope="module")
 def example():
@@ -46,6 +48,6 @@ def test_on_spark(example):
     check(example, example.main("spark", 1), 1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_placed_automatically(example, fabric):
     check(example, example.run(fabric, 2, at=ab.Auto()), 2)

@@ -14,7 +14,7 @@ from activebroker.directory.placement import automatic
 from activebroker.windows import Aggregate, Count, Sum, Top, Tumbling
 from derivation.placer import Timing
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)

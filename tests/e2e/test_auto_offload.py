@@ -23,7 +23,7 @@ class Heavy(ab.FIFOFilter):
             self.forward({"n": event.content["n"], "seen": self.seen})
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_heavy_filter_goes_to_a_broker_and_comes_back(monkeypatch):
     monkeypatch.setattr(auto_offload, "PERIOD", 0.25)
     monkeypatch.setattr(offloading, "CONFIRMATION", 0.5)

@@ -46,7 +46,7 @@ def fabric() -> Iterator[ab.Fabric]:
         atlanta.stop()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_each_move_is_shown_with_its_reason(
     fabric: ab.Fabric, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -36,12 +36,12 @@ def show(what: str, cast: Cast, script: Script, before: Any, after: Any) -> None
 SEEN_OFF = 20.0  # seconds after which the directory has no link to a process that has left
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_nothing_is_left_of_processes_that_come_and_go(
     tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
-    rounds, seed = pytestconfig.getoption("rounds"), pytestconfig.getoption("seed")
+    rounds, seed = pytestconfig.getoption("rounds") or 1, pytestconfig.getoption("seed")
     with ExitStack() as stack:
         cast = Cast(stack, tmp_path)
         script = Script(stack, cast, seed)

@@ -81,7 +81,7 @@ def interrupt_amid(process: subprocess.Popen[str]) -> str:
     return rest
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_quick_in_one_process() -> None:
     with demo("--quick", "--local", "--no-spark") as process:
         output, _ = process.communicate(timeout=100)
@@ -106,6 +106,7 @@ def test_ctrl_c_in_one_process() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.promise
 @pytest.mark.ray
 @pytest.mark.spark
 @pytest.mark.timeout(240)
@@ -118,7 +119,7 @@ def test_quick_on_ray_and_spark() -> None:
 
 
 @pytest.mark.ray
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_ctrl_c_on_ray() -> None:
     with demo("--quick", "--no-spark") as process:

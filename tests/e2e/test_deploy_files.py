@@ -21,6 +21,8 @@ from ports_for_tests import free_port
 
 import activebroker as ab
 
+pytestmark = pytest.mark.fast
+
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
 BIN = Path(sys.executable).parent
@@ -149,7 +151,7 @@ def test_the_commands_of_the_image(tmp_path, port):
     survives_a_restart([Machine(tmp_path, port, environment)], lambda _: command, probe, address, 1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_site_in_the_image_needs_no_home_and_keeps_its_backlog(tmp_path, port):
     """Its sink is in its configuration, and its first container has a wrong token."""
     environment = dict(each.split("=") for each in instructions("ENV") if "PATH" not in each)

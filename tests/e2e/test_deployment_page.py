@@ -17,7 +17,7 @@ STEP = re.compile(r"```sh\n(.*?)```(?:\n\n```text\n(.*?)```)?", re.DOTALL)
 NEXT = "--- next step ---"
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("uv") is None, reason="no uv on PATH")
 def test_from_nothing_to_a_restore_and_an_upgrade(tmp_path):
@@ -25,7 +25,7 @@ def test_from_nothing_to_a_restore_and_an_upgrade(tmp_path):
     follow("\n".join(page.read_text() for page in pages), tmp_path)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_hub_a_site_and_a_device(tmp_path):
     sections = (ROOT / "docs" / "guide" / "sites.md").read_text().split("\n## ")

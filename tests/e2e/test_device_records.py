@@ -58,7 +58,7 @@ def test_a_restored_backup_has_its_absent_devices(tmp_path):
         assert next(iter(results)).content.size == 10
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_members_device_is_its_own_and_operators_see_it(tmp_path, monkeypatch):
     with served() as fabric, client(fabric.url) as http:
         monkeypatch.setenv("ACTIVEBROKER_KEY", KEY)
@@ -96,7 +96,7 @@ def test_a_members_device_is_its_own_and_operators_see_it(tmp_path, monkeypatch)
         assert [next(events).content.n for _ in range(2)] == [5, 6]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_devices_that_exit_cleanly_are_awaited_and_asked(tmp_path):
     @contextmanager
     def opened(site):

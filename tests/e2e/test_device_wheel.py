@@ -82,7 +82,8 @@ class Highs(ab.FIFOFilter):
             self.forward(High(self.count, event.content.n, sys.executable))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
+@pytest.mark.promise
 @pytest.mark.skipif(UV is None, reason="no uv on PATH")
 def test_results_equal_plain_python(tmp_path):
     key, stack = ab.generate_key(), ExitStack()

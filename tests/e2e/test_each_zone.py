@@ -370,6 +370,7 @@ def test_dead_letters_of_a_zone_are_replayed_there(tmp_path):
             assert next(iter(events)).content == Flight("a", 1)
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("brokers", [[], ["hub"]])
 @pytest.mark.parametrize("filter", [Numbered, window()], ids=["filter", "window"])
 def test_a_kept_channel_is_found_again_in_a_fabric_of_one_zone(brokers, filter):

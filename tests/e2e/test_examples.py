@@ -147,7 +147,7 @@ def test_embedded(check: Callable[[ModuleType, Any], None]) -> None:
         check(module, module.run(fabric))
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.ray
 @each_example
 def test_on_ray(check: Callable[[ModuleType, Any], None], ray_fabric: Any) -> None:
@@ -162,7 +162,7 @@ def test_a_filter_adapts_at_a_broker_too(fabric: ab.Fabric) -> None:
     adaptive(module, module.run(fabric, at="dallas"))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_device_joins_a_broker() -> None:
     assert load("device").main() == HOT
 
@@ -179,7 +179,7 @@ def test_a_stadium_is_served_by_a_tree() -> None:
     assert module.main(readers=20) == ([[module.Score(n, 0) for n in (1, 2, 3)]] * 80, 2)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.ray
 def test_a_stadium_on_ray(ray_fabric: Any) -> None:
     module = load("stadium")

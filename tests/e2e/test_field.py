@@ -271,13 +271,13 @@ def test_survivors_keep_the_contract(ray_cluster: Any, tmp_path: Path) -> None:
             raise ZeroDivisionError
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(7200)  # ten rounds take an hour on a machine that does nothing else
 @pytest.mark.parametrize("party", PARTIES)
 def test_the_whole_table(
     ray_cluster: Any, tmp_path: Path, pytestconfig: pytest.Config, party: str
 ) -> None:
-    rounds = pytestconfig.getoption("rounds")
+    rounds = pytestconfig.getoption("rounds") or 1
     cells = list(itertools.product([party], PHASES, FAULTS))
     outcomes: dict[tuple[str, ...], Counter[str]] = {cell: Counter() for cell in cells}
     broken: list[str] = []

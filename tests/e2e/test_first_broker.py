@@ -59,7 +59,7 @@ def even(number: int) -> bool:
     return number % 2 == 0
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_all_is_told_and_ends_in_time(hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:

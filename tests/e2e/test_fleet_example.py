@@ -87,6 +87,7 @@ def alarms_of(readings):
     return sum(now and not before for before, now in pairwise(is_hot))
 
 
+@pytest.mark.fast
 def test_the_pipeline_and_the_filter_equal_plain_python():
     plant, heat = load("fleet/plant"), [70, 90, 95, 60, 86, 85, 99, 20, 30, 88, 70]
     readings = [{"pump": "p", "at": at, "celsius": each} for at, each in enumerate(heat)]
@@ -96,7 +97,7 @@ def test_the_pipeline_and_the_filter_equal_plain_python():
     assert [each["times"] for each in alarms] == [1, 2, 3, 4] and alarms_of(readings) == 4
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("faketime"), reason="needs faketime")
 def test_a_pump_keeps_publishing_under_the_faketime_of_the_manual(tmp_path):
     page = (EXAMPLES.parent / "docs/operate/fleet.md").read_text()
@@ -114,7 +115,7 @@ def test_a_pump_keeps_publishing_under_the_faketime_of_the_manual(tmp_path):
                 os.killpg(pump.pid, signal.SIGKILL)  # faketime passes no signal on
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_fleet_survives_its_operators(tmp_path):
     def findings():

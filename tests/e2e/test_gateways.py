@@ -16,6 +16,8 @@ from activebroker.fabric.broker import endpoints
 from activebroker.fabric.broker.supervisor import Keeper
 from activebroker.transport.hello import CallBack
 
+pytestmark = pytest.mark.fast
+
 ANY_PORT = "tcp://127.0.0.1:*"
 PATIENCE = 30.0
 
@@ -54,7 +56,7 @@ def passes(supplier, events, *contents):
     return tuple(each.content for each in islice(events, len(contents))) == contents
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("replicated", [True, False])
 def test_all_between_sites_takes_the_gateways_connections(sites, replicated):
     hub = sites.broker("hub", replicated=replicated, compression=True)

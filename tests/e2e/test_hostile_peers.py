@@ -1,6 +1,6 @@
 """A broker among peers that send anything, or nothing: it stays, and serves those who are good.
 
-With `--ci` 5,000 messages and 500 streams; `--rounds 50000` makes them 50,000 and 5,000.
+With `--all` 5,000 messages and 500 streams; `--rounds 50000` makes them 50,000 and 5,000.
 """
 
 import random
@@ -24,7 +24,7 @@ from hostile_for_tests import (
     send_all,
 )
 from processes_for_tests import PATIENCE, Program, Programs
-from sizes_for_tests import guarding
+from sizes_for_tests import share
 
 import activebroker as ab
 
@@ -87,12 +87,12 @@ def well(hub: Program, before: int) -> None:
     assert memory - before < MOST_MEMORY
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(900)  # each connection is encrypted anew, which a busy machine is slow at
 def test_whatever_is_sent_costs_its_sender_the_connection(
     programs: Programs, request: pytest.FixtureRequest
 ) -> None:
-    rounds = request.config.getoption("rounds") or guarding(5000)
+    rounds = request.config.getoption("rounds") or share(5000)
     chosen = random.Random(rounds)
     hub, address = programs.broker("hub")
     before = hub.process.memory_info().rss

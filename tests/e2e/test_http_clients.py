@@ -34,7 +34,7 @@ def with_port(programs, name, join=None):
     return broker, address, url
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_each_event_comes_once_although_the_broker_of_both_clients_is_killed(tmp_path):
     node, count = program("node"), 6000
     with Programs(tmp_path, KEY) as programs:
@@ -75,7 +75,7 @@ def test_curl(tmp_path):
     assert (code, json.loads(rest), json.loads(said)["published"]) == (0, {"type": "end"}, 2)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_page_of_another_origin():
     class Quiet(SimpleHTTPRequestHandler):
         def log_message(self, *_):

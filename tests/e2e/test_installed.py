@@ -16,7 +16,8 @@ PROBE = """\
     readings.close()"""
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
+@pytest.mark.promise
 @pytest.mark.parametrize("python", ["3.14", "3.15"])
 @pytest.mark.parametrize("source", ["wheel", "git"])
 def test_the_first_program_has_its_predicate_pushed(wheel, tmp_path, source, python):  # noqa: F811

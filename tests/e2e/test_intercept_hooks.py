@@ -45,7 +45,7 @@ class Listening(ab.FIFOFilter):
         self.note = ", ".join(sorted(map(str, subscribers.wants.values())))
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 def test_a_filter_hears_of_its_subscribers_wherever_it_moves(anywhere: ab.Fabric) -> None:
     ticks = anywhere.channel("ticks", Tick)
     heard = ticks.derive(Listening)

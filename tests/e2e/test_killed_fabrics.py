@@ -172,7 +172,7 @@ def kill_embedded(kills, request, folder):
         print("embedded:", check(read_log(fabric), folder, reported + 5))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_one_broker_is_killed(request, tmp_path):
     kill_brokers("one", 1, request, tmp_path)
 
@@ -188,13 +188,13 @@ def test_three_brokers_are_killed(kind, request, tmp_path):
     kill_brokers(kind, 1, request, tmp_path)
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "kills"),
     [("one", 8), ("three", 8), pytest.param("ray", 6, marks=pytest.mark.ray), ("embedded", 8)],
 )
 def test_the_table_of_kills(kind, kills, request, tmp_path):
-    kills *= request.config.getoption("rounds")
+    kills *= request.config.getoption("rounds") or 1
     if kind == "embedded":
         kill_embedded(kills, request, tmp_path)
     else:

@@ -61,7 +61,7 @@ class Checked:
         self.found += found
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_writers_that_are_killed(tmp_path, request):
     rounds = request.config.getoption("rounds") or 10
     drawn = random.Random(request.config.getoption("seed"))

@@ -64,7 +64,7 @@ class Sum(ab.FIFOFilter):
         super().enqueue(event.replace(self.length))
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_a_filter_that_kills_its_brokers(brokers: Brokers, joined: ab.Fabric) -> None:
     """Three times at one event; the broker with the directory is spared."""
@@ -95,7 +95,7 @@ def test_a_filter_that_kills_its_brokers(brokers: Brokers, joined: ab.Fabric) ->
     assert brokers.pid("dallas") != other
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_a_deadly_event_of_a_supplier_that_is_closed_at_once(
     brokers: Brokers, joined: ab.Fabric
@@ -110,7 +110,7 @@ def test_a_deadly_event_of_a_supplier_that_is_closed_at_once(
     assert brokers.pid("atlanta") == first
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_filter_that_kills_a_broker_time_and_again(
     brokers: Brokers, joined: ab.Fabric, tmp_path: Path

@@ -55,7 +55,7 @@ def outcome(folder, mode):
         return process.communicate(timeout=90)[0].strip() or process.returncode
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_after_two_deaths_the_event_is_a_dead_letter(tmp_path):
     told = "['first', 'last'] {'FilterCrashed'}"

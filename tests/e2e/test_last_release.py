@@ -15,7 +15,7 @@ from test_rolling_upgrade import DEVICE, NAMES, free_addresses
 import activebroker as ab
 from activebroker.protocol.versions import PROTOCOL_VERSION
 
-pytestmark = [pytest.mark.table, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 RELEASE, PROTOCOL = "51d4939e", 31
 PROGRAM = """
 from activebroker.protocol.versions import PROTOCOL_VERSION

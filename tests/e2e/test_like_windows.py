@@ -107,7 +107,7 @@ print(len(user_key()))
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_embedded_fabric_and_a_client_run(tmp_path):
     key, script = ab.generate_key(), tmp_path / "program.py"
     script.write_text(WINDOWS + PROGRAM)

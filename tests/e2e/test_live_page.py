@@ -16,6 +16,8 @@ import activebroker as ab
 from activebroker.device import Device
 from activebroker.http.views import watcher
 
+pytestmark = pytest.mark.fast
+
 MARKUP = "<img src=x onerror=alert(1)>\"'</pre><b>&amp;"
 expect.set_options(timeout=30_000)
 
@@ -74,7 +76,7 @@ def column_of(page, locator):
     return columns[-1].locator("b").inner_text()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_filter_is_moved_and_its_phases_are_shown(browser):
     with embedded() as fabric, opened(browser, fabric.url) as page:
         expect(page.get_by_text("No channels yet")).to_be_visible()
@@ -143,7 +145,7 @@ def test_a_channel_is_tailed_and_a_dropped_event_explained_by_keyboard(browser):
         expect(card(page, "channel orders")).to_be_focused()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_markup_quotes_and_line_breaks_stay_text(browser):
     text = f"{MARKUP}\nsecond line"
     with embedded([MARKUP]) as fabric, opened(browser, fabric.url) as page:
@@ -181,7 +183,7 @@ def test_markup_quotes_and_line_breaks_stay_text(browser):
         check(".matches", MARKUP)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_member_gets_its_channels_until_its_token_or_the_broker_ends(browser):
     with served() as fabric:
         shop = fabric.channel("orders", Order).supplier()
@@ -225,7 +227,7 @@ def test_ten_thousand_filters_are_a_few_groups(browser):
             assert page.locator("*").count() < 500
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_pipeline_is_one_band_with_its_tables(browser, tmp_path):
     (tmp_path / "rates.csv").write_text("country,rate\nDE,2\n")
 
@@ -253,7 +255,7 @@ def test_a_pipeline_is_one_band_with_its_tables(browser, tmp_path):
             page.unroute_all(behavior="ignoreErrors")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_pipeline_of_twenty_steps_fits_on_a_screen(browser, tmp_path):
     def shop(fabric):
         step = fabric.channel("orders", Order)
@@ -275,7 +277,7 @@ def test_a_pipeline_of_twenty_steps_fits_on_a_screen(browser, tmp_path):
         expect(page.get_by_role("complementary")).to_contain_text("step 10")
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("places", ["cbacbacb", "aabbccab", "abcabcab"])
 def test_eight_steps_over_three_brokers_fit_on_a_screen(browser, places):
     def shop(fabric):
@@ -308,7 +310,7 @@ def overlap(a, b):
     return all(a[at] < b[at] + b[size] and b[at] < a[at] + a[size] for at, size in sides)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_devices_are_listed_and_their_filter_is_drawn_at_them(browser, tmp_path):
     with (
         embedded() as fabric,
@@ -337,7 +339,7 @@ def test_devices_are_listed_and_their_filter_is_drawn_at_them(browser, tmp_path)
         expect(rows.last).to_contain_text("10 kB")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_advice_is_shown_and_then_what_auto_saves(browser):
     step = "<img src=x onerror=alert(1)>"
     with short_timers(), embedded(["hub"]) as fabric:

@@ -223,7 +223,7 @@ with ab.connect(sys.argv[1], name="job") as fabric:
 """
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_numbered_batches_are_in_the_log_once_and_whole_whoever_dies(
     programs: Programs, pair: Brokers, tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
@@ -233,7 +233,7 @@ def test_numbered_batches_are_in_the_log_once_and_whole_whoever_dies(
         trades = fabric.channel("trades", Trade)
         trades.log(tmp_path / "trades", at="disk")
         kills = itertools.cycle([lambda: None, pair.kill_disk, pair.kill_hub])
-        for kill in itertools.islice(kills, pytestconfig.getoption("rounds")):
+        for kill in itertools.islice(kills, pytestconfig.getoption("rounds") or 1):
             job = programs.run(NUMBERED, pair.address)
             for die in (kill, job.kill):
                 last = [int(job.line()) for _ in range(10)][-1]

@@ -1,4 +1,4 @@
-"""A fabric of processes with different Pythons and packages; only with `--rounds N`.
+"""A fabric of processes with different Pythons and packages.
 
 uv run pytest tests/e2e/test_mixed_fabric.py -n 0 -s --rounds 1
 """
@@ -23,7 +23,7 @@ VERSIONS = ["3.14", "3.15"]
 MADE = {"exact": ["2.0", "3.0"], "counted": ["1/1.0", "2/2.0", "3/3.0"], "packed": ["2.0", "3.0"]}
 
 pytestmark = [
-    pytest.mark.table,
+    pytest.mark.slow,
     pytest.mark.timeout(1800),
     pytest.mark.skipif(UV is None, reason="no uv on PATH"),
 ]
@@ -144,7 +144,7 @@ def test_every_order_of_joining_and_deriving_works(
 ) -> None:
     suppliers = [*VERSIONS, "six 3.14", "six 3.15"]
     orders = list(itertools.permutations([*suppliers, "derive"]))
-    for round, order in itertools.product(range(request.config.getoption("rounds")), orders):
+    for round, order in itertools.product(range(request.config.getoption("rounds") or 1), orders):
         channel = f"{analyst} {round} {' '.join(order)}"
         for step in order:
             if step == "derive":

@@ -20,6 +20,8 @@ from processes_for_tests import Programs
 
 import activebroker as ab
 
+pytestmark = pytest.mark.fast
+
 FILES = Path(__file__).parents[2] / "deploy" / "prometheus"
 COMMAND = str(Path(sys.executable).with_name("activebroker"))
 NAME = 'odd "ticks"\n<b>\\'
@@ -93,7 +95,7 @@ def test_promtool_accepts_the_configuration_and_the_rules(tmp_path):
     promtool("test", "rules", tmp_path / "alerts_test.yml")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_prometheus_counts_each_event_once_at_three_brokers(tmp_path):
     program("prometheus")
     with Programs(tmp_path, KEY) as programs:
@@ -193,7 +195,7 @@ def test_a_broker_is_ready_only_with_a_majority_and_logs_json(tmp_path):
     assert any(f"listens at {addresses['dallas']}" in each["message"] for each in records)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_error_that_ends_a_broker_is_json_too(tmp_path):
     file = tmp_path / "broker.toml"
     file.write_text(f"listen = 'nowhere'\nlog-format = 'json'\nkey = '{KEY}'")

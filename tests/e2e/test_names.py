@@ -157,7 +157,7 @@ def test_a_frozen_broker_whose_name_is_taken_does_not_take_it_back(
         assert members["dallas"] == second
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_one_that_comes_back_does_not_oust_a_successor_that_stands_still_for_a_moment(
     hub: str,
 ) -> None:

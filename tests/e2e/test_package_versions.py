@@ -31,7 +31,7 @@ def install(folder, version):
     return str(info.parent)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_another_version_is_reported_and_is_no_other_filter(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", install(tmp_path / "broker", 1))
     brokers, runs = Plain(tmp_path, "hub"), []
@@ -67,7 +67,7 @@ with ab.Fabric() as fabric:
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_filter_starts_no_ray():
     variables = {k: v for k, v in os.environ.items() if k != "RAY_ENABLE_AUTO_CONNECT"}
     run = subprocess.run(

@@ -32,7 +32,7 @@ class Noting(ab.KeyedFilter):
         self.forward(noting(self.path)(event.content))
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["signal", pytest.param("stop_broker", marks=pytest.mark.slow)])
 def test_each_event_is_processed_once(tmp_path, how):
     brokers, paths = Plain(tmp_path, "stays", "leaves"), [tmp_path / each for each in "abc"]

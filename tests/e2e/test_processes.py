@@ -135,7 +135,7 @@ def test_processes_have_several_versions_of_a_class(programs: Programs) -> None:
     assert newer.finish() == (0, "", "")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_who_may_join_and_who_not(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
     _, address = programs.broker("atlanta")
     with pytest.raises(AccessDenied, match="refused this key"):

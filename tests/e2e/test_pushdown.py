@@ -120,7 +120,7 @@ def numbers(events: ab.Subscription, count: int | None = None) -> list[int]:
     return [event.content.n for event in islice(events, count)]
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 def test_what_is_sent_follows_the_subscribers_of_a_chain(meter: Meter) -> None:
     even = meter.channel.derive(lambda r: r.n % 2 == 0, at="atlanta")
     cold = even.derive(lambda r: r.celsius < 50, at="dallas")
@@ -142,7 +142,7 @@ def test_what_is_sent_follows_the_subscribers_of_a_chain(meter: Meter) -> None:
     assert meter.send() == 0
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_predicate_is_rewritten_through_transforms(meter: Meter) -> None:
     for transform, wanted, count in (
         (Convert, lambda f: f.degrees > 210, 10),
@@ -156,7 +156,7 @@ def test_a_predicate_is_rewritten_through_transforms(meter: Meter) -> None:
         assert len(list(events)) == count
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 def test_two_filters_and_a_relay_at_a_broker_get_each_event_once(meter: Meter) -> None:
     relayed = meter.channel.derive(lambda r: r.n >= 0, at="dallas").subscribe(timeout=30)
     meter.supplier.offload(to="atlanta", consumers=["dallas"])
@@ -261,7 +261,7 @@ def severe(reading: Reading) -> bool:
     return False
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "sent", "got"),
     [

@@ -1,4 +1,4 @@
-"""A broker's data directory under another Python; only with `--rounds N`."""
+"""A broker's data directory under another Python."""
 
 import json
 import subprocess
@@ -11,7 +11,7 @@ from test_mixed_fabric import UV, VERSIONS, interpreter
 import activebroker as ab
 
 pytestmark = [
-    pytest.mark.table,
+    pytest.mark.slow,
     pytest.mark.timeout(900),
     pytest.mark.skipif(UV is None, reason="no uv on PATH"),
 ]

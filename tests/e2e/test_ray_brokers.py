@@ -10,7 +10,7 @@ from numbered_for_tests import Numbered, Trade
 from activebroker.core.errors import NameTaken, UnknownPlace
 from ray_deploy import Placement, RayFabric
 
-pytestmark = [pytest.mark.ray, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.fast, pytest.mark.ray, pytest.mark.timeout(180)]
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def address(fabric: RayFabric, name: str) -> str:
     return str(OnRay(fabric).ask(name, lambda actor: actor.address()))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_broker_that_dies_is_started_again_and_its_filters_go_on(fabric: RayFabric) -> None:
     trades = fabric.channel("trades of dallas", Trade)
     numbered = trades.derive(Numbered, at="dallas", name="numbered")

@@ -76,7 +76,7 @@ print("survived", flush=True)
 """
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_the_fabric_outlives_a_node_and_the_head() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=240

@@ -39,7 +39,7 @@ def actors():
     return [e for e in ray.util.list_named_actors(all_namespaces=True) if "prod" in e["name"]]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_it_outlives_a_killed_driver_until_it_is_terminated(ray_cluster, tmp_path):
     with pytest.raises(UnknownPlace, match=r"no fabric 'prod'.*detached=True"):
         RayFabric(name="prod")
@@ -70,7 +70,7 @@ def test_it_needs_a_name():
         RayFabric(detached=True)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_it_starts_no_cluster_that_would_end_with_its_driver(tmp_path, monkeypatch):
     monkeypatch.setenv("RAY_TMPDIR", str(tmp_path))  # where Ray notes this machine's cluster
     monkeypatch.setenv("RAY_ADDRESS", "local")

@@ -52,7 +52,7 @@ sys.stdin.readline()
 """
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_driver_that_stood_still_is_back_and_one_that_was_killed_ends_its_fabric(
     ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

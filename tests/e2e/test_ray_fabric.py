@@ -14,7 +14,7 @@ import activebroker as ab
 from activebroker.core.errors import NotPicklable, UnknownPlace, Unreachable
 from ray_deploy import Placement, RayFabric
 
-pytestmark = [pytest.mark.ray, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.fast, pytest.mark.ray, pytest.mark.timeout(180)]
 
 SUPPLIER = """
 import sys
@@ -38,7 +38,7 @@ assert "ray" not in sys.modules and "pyspark" not in sys.modules
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_process_outside_the_cluster_supplies_while_the_filter_moves(
     ray_fabric: RayFabric,
 ) -> None:

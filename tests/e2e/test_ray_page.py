@@ -5,6 +5,6 @@ from snippets_for_tests import run_recipe
 
 
 @pytest.mark.ray
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_map_runs_on_actors_of_its_own(tmp_path):
     run_recipe("Ray", tmp_path, {}, "guide/ray.md")

@@ -24,7 +24,7 @@ from activebroker.core.errors import (
 )
 from ray_deploy import RayFabric, RayPlace
 
-pytestmark = [pytest.mark.ray, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.fast, pytest.mark.ray, pytest.mark.timeout(240)]
 
 
 class Count(ab.FIFOFilter):
@@ -51,7 +51,7 @@ def fabric(ray_cluster):
     assert not pool_actors()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_model_on_a_gpu_is_loaded_once_and_ends_with_its_channel(fabric, tmp_path):
     loads, offset = tmp_path / "loads", ray.put(100)
 
@@ -241,7 +241,7 @@ def test_actors_end_when_their_driver_is_killed(ray_cluster):
     until(lambda: not pool_actors(), "the actor has ended", 90)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_more_actors_than_a_fixed_cluster_has_room_for_are_refused(fabric):
     numbers = fabric.channel("too many", ab.Json)
     with pytest.raises(UnknownPlace, match="room for 3 of the 4 actors with CPU=1") as refusal:
@@ -251,7 +251,7 @@ def test_more_actors_than_a_fixed_cluster_has_room_for_are_refused(fabric):
     until(lambda: not fabric.status()["pools"], "the pool has ended")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_invited_member_cannot_use_it(fabric):
     fabric.channel("public", ab.Json)
     token = fabric.invite("guest", role="consumer", channels="*")
@@ -286,7 +286,7 @@ def test_a_bad_option_is_named(options):
         RayPlace(**options)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_step_of_a_pipeline_keeps_its_own_actors_from_revision_to_revision(fabric):
     def shop(fabric, factor=2):
         def scaled(each):

@@ -156,7 +156,6 @@ with local_nodes({"ray_client_server_port": port}):
 """
 
 
-@pytest.mark.table
 def test_a_fabric_is_made_through_rays_client() -> None:
     said = run(CLIENT)
     assert "numbers." in said and "connected: False" in said, said

@@ -16,11 +16,14 @@ from activebroker.core import indexed
 from activebroker.matching import index, literals, witnesses
 from predicate_extract.backends import compiled
 
+pytestmark = pytest.mark.fast
+
 README = Path(__file__).parents[2] / "README.md"
 PIPELINE, PROGRAM = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
+@pytest.mark.promise
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("program", [PIPELINE, PROGRAM], ids=["pipeline", "paper"])
 def test_the_program_prints_what_its_comments_say(tmp_path: Path, program: str) -> None:

@@ -123,7 +123,7 @@ def even(number: int) -> bool:
     return number % 2 == 0
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "consumer"])
 @expects_gaps("consumer_away", "supplier_away")
 def test_a_restarted_broker_costs_no_event(broker: Broker, at: str) -> None:
@@ -208,7 +208,7 @@ def test_a_subscription_that_has_switched_comes_back_to_its_new_channel(broker: 
         assert [event.content for event in events] == [2, 4]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_supplier_that_is_back_has_its_tree_again(broker: Broker) -> None:
     with ExitStack() as stack:
         fabric, *others = (stack.enter_context(ab.connect(broker.address, KEY)) for _ in range(4))
@@ -248,7 +248,7 @@ def play_cuts(broker: Broker, *names: str) -> tuple[list[int], int]:
     return seen, feeding.count
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [("source",), ("source", "sink")])
 @expects_gaps("consumer_away")
 def test_what_a_supplier_had_under_way_when_it_was_cut_off_comes_once(
@@ -311,7 +311,7 @@ def test_one_that_is_closed_waits_no_longer_than_it_may_for_who_is_gone(broker: 
             gone.close()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @expects_gaps("consumer_away")
 def test_what_a_consumer_misses_while_it_is_cut_off_is_told(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
@@ -403,7 +403,7 @@ def test_who_cannot_come_back_is_told(broker: Broker) -> None:
         other.close()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_what_waits_for_a_filter_at_a_supplier_that_leaves_is_filtered_first(
     broker: Broker,
 ) -> None:
@@ -498,11 +498,11 @@ with ab.connect(sys.argv[1], name="sink") as fabric:
 """
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_broker_that_is_killed_time_and_again(
     tmp_path: Path, pytestconfig: pytest.Config
 ) -> None:
-    rounds = pytestconfig.getoption("rounds")
+    rounds = pytestconfig.getoption("rounds") or 1
     with Programs(tmp_path, KEY) as programs:
         hub, address = programs.broker("hub")
         source, sink = programs.run(SUPPLIER, address), programs.run(CONSUMER, address)

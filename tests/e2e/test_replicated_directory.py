@@ -273,12 +273,12 @@ def test_a_shared_object_outlives_its_home(three: Brokers, consistency: str, at:
         assert sorted(each.content for each in got) == list(range(1, 601))
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("how", ["kill", "short freeze", "long freeze"])
 def test_the_leader_is_struck(three: Brokers, how: str, request: pytest.FixtureRequest) -> None:
     # A fresh filter for each two strikes: more deaths in a minute would put it in quarantine.
-    rounds = range(0, request.config.getoption("rounds"), 2)
+    rounds = range(0, request.config.getoption("rounds") or 1, 2)
     away = [each for _ in rounds for each in outlive(three, [how, how])]
     print(f"\n{how}: answers again after {median(away):.2f} s, at worst {max(away):.2f}")
 
@@ -309,7 +309,7 @@ def test_who_has_copies(monkeypatch: pytest.MonkeyPatch) -> None:
             each.stop()
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["has lost it", "gets no answer"])
 def test_an_entrance_that_does_not_reach_the_directory_is_passed_over(
     monkeypatch: pytest.MonkeyPatch, how: str

@@ -18,7 +18,7 @@ from processes_for_tests import Programs
 import activebroker as ab
 from activebroker.core.errors import Cause, ProtocolError
 
-pytestmark = [pytest.mark.slow(ci=True), pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 NAMES = "atlanta", "dallas", "houston"
 DEVICE = """
 import select, time

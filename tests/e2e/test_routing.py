@@ -134,13 +134,13 @@ def among(brokers: Brokers, policy: str, consumers: int) -> None:
         brokers.pid(name)  # it is back, for other tests
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @each_policy
 def test_embedded(fabric: ab.Fabric, policy: str) -> None:
     keep_the_contract(lambda n: fabric, policy, consumers=2)
 
 
-@pytest.mark.slow(ci=17)
+@pytest.mark.slow
 @each_policy
 def test_three_brokers(brokers: Brokers, policy: str) -> None:
     among(brokers, policy, consumers=3)
@@ -202,9 +202,9 @@ def twelve(
         yield OnRay(fabric)
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @each_policy
 def test_twelve_brokers(twelve: Brokers, policy: str, request: pytest.FixtureRequest) -> None:
-    for _ in range(request.config.getoption("rounds")):
+    for _ in range(request.config.getoption("rounds") or 1):
         among(twelve, policy, consumers=9)

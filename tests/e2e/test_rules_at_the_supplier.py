@@ -52,7 +52,7 @@ def rule(tool):
     return Detection(And(both).to_json(), {})
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_matches_are_the_same_while_rules_are_added_and_removed(tmp_path):
     known = [rule(tool) for tool in range(TOOLS)]

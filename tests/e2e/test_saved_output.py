@@ -71,7 +71,7 @@ def test_a_large_state_moves_and_is_recovered(brokers: Any, joined: ab.Fabric) -
     brokers.pid("dallas")  # it is back, for other tests
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("parents", [1, 2])
 def test_output_that_cannot_be_made_again_is_neither_lost_nor_changed(
     brokers: Any, joined: ab.Fabric, parents: int

@@ -14,7 +14,7 @@ from processes_for_tests import PATIENCE, Programs
 import activebroker as ab
 from activebroker.core.timeouts import LOST_AFTER
 
-pytestmark = [pytest.mark.slow(ci=True), pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 PACE = 0.2  # seconds between batches of ten alarms
 
 

@@ -234,7 +234,7 @@ def test_a_full_window_holds_the_history_and_no_other_subscriber(site):
     assert [receive(counts).content.n for _ in range(LONG // 100)] == [200] * (LONG // 100)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @expects_gaps("retention")
 def test_earlier_streams_suppliers_without_a_spool_and_refusals(site):
     readings = site.readings

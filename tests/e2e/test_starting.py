@@ -57,7 +57,7 @@ def output_of(code: str, *arguments: str) -> str:
     return subprocess.check_output([sys.executable, "-c", code, *arguments], text=True, timeout=120)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_publisher_imports_no_directory_analysis_parser_or_pandas() -> None:
     broker = ab.serve("atlanta", "tcp://127.0.0.1:*", key := ab.generate_key())
     try:
@@ -105,7 +105,7 @@ UNUSED_BY_A_RUN = {
 }
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("selection", [["rule.py:is_dear"], ["--where", "price > 5"]])
 def test_a_run_on_eight_rows_imports_only_the_parts_that_it_uses(
     selection: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -122,7 +122,7 @@ def test_a_run_on_eight_rows_imports_only_the_parts_that_it_uses(
     assert not UNUSED_BY_A_RUN & set(modules)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_run_finalises_the_objects_of_a_filter_s_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,7 +147,7 @@ SERVERS = {
 }
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_server_imports_the_runners_before_its_first_filter(server: str) -> None:
     modules = set(output_of(f"{SERVERS[server]}; import sys; print(*sys.modules)").split())
@@ -178,7 +178,7 @@ def convert():
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["", "assert times[0].as_py().nanosecond", "times.to_numpy()"])
 def test_pyarrow_converts_alike_when_pandas_is_imported_late(first: str) -> None:
     assert output_of(DEFERRED, first) == "converted\n"

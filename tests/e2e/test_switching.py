@@ -18,6 +18,8 @@ from activebroker import aio
 from activebroker.core.errors import Closed, InvalidFilter, InvalidSubscription, SwitchFailed
 from activebroker.protocol.orders import BeginSwitch, EndSwitch
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Tick:
@@ -45,7 +47,7 @@ class Twice(ab.FIFOFilter):
         super().enqueue(event)
 
 
-@pytest.mark.slow(sample=3, ci=2)
+@pytest.mark.slow
 def test_there_and_back_while_events_flow(anywhere: ab.Fabric) -> None:
     ticks = anywhere.channel(f"ticks {secrets.token_hex(4)}", Tick)
     twice = ticks.derive(Twice, at="dallas")

@@ -34,7 +34,7 @@ def test_without_data_a_table_is_made_again_before_its_older_reader_and_is_repor
         assert "state_lost" in [each.cause for each in reader.gaps()]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @expects_gaps("consumer_away")
 def test_without_data_the_table_of_a_file_has_its_rows_again_before_a_lookup(tmp_path):
     (path := tmp_path / "sizes.csv").write_text("item,size\ntea,1\ntea,2\n")

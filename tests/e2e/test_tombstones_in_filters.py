@@ -110,7 +110,7 @@ def expected(count=COUNT):
     return [(n, n % 3 == 0) for n in range(count)]
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "at"),
     [
@@ -171,7 +171,7 @@ def counting(**options):
     return Aggregate(Tumbling(10), key="name", time="id", n=Count(), **options)
 
 
-@pytest.mark.slow(sample=6)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("operator", "options"),
     [

@@ -19,6 +19,7 @@ NEXT = "--- next step ---"
 
 
 @pytest.mark.slow
+@pytest.mark.promise
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(shutil.which("uv") is None, reason="no uv on PATH")
 def test_from_a_file_to_a_moved_filter_and_a_killed_broker(tmp_path):

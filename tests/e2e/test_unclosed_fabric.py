@@ -13,7 +13,7 @@ readings.supplier("pump").publish({"n": 1})
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_fabric_with_a_data_directory_delivers_at_the_programs_end(tmp_path):
     command = sys.executable, "-c", PROGRAM
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=200)

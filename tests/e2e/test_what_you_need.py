@@ -181,7 +181,7 @@ def flowing(cluster: Cluster, results: Results) -> Iterator[Callable[[], None]]:
         results.check(supplier.published)
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize(("names", "data"), [("ab", False), ("ab", True), ("abc", False)])
 def test_the_death_of_brokers_that_run_filters(cluster: Cluster, names: str, data: bool) -> None:
     cluster.create(names, data)
@@ -192,7 +192,7 @@ def test_the_death_of_brokers_that_run_filters(cluster: Cluster, names: str, dat
             continues()
 
 
-@pytest.mark.slow(sample=6, ci=3)
+@pytest.mark.slow
 @DATA
 @pytest.mark.parametrize("victim", "abc")
 def test_the_death_of_any_one_broker(cluster: Cluster, victim: str, data: bool) -> None:
@@ -205,7 +205,7 @@ def test_the_death_of_any_one_broker(cluster: Cluster, victim: str, data: bool) 
             newcomer.channel("refunds", ab.Json)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_broker_that_is_back_lets_another_one_die(cluster: Cluster) -> None:
     cluster.create("abc")
     cluster.deploy("abb", order="causal")
@@ -217,7 +217,7 @@ def test_a_broker_that_is_back_lets_another_one_die(cluster: Cluster) -> None:
         cluster.kill("a")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_suspended_directory_costs_nothing(cluster: Cluster) -> None:
     cluster.create("ab")
     cluster.deploy("bba")
@@ -238,7 +238,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_death_of_a_supplier_after_an_acknowledged_flush(cluster: Cluster) -> None:
     cluster.create("a")
     cluster.deploy("aaa")
@@ -248,7 +248,7 @@ def test_the_death_of_a_supplier_after_an_acknowledged_flush(cluster: Cluster) -
         results.check(5000)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_death_of_a_supplier_with_a_spool(cluster: Cluster) -> None:
     cluster.create("a")
     cluster.deploy("aaa")
@@ -271,7 +271,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_absence_of_a_consumer(cluster: Cluster) -> None:
     cluster.create("a")
     cluster.deploy("aaa")
@@ -287,7 +287,7 @@ def test_the_absence_of_a_consumer(cluster: Cluster) -> None:
         assert taken + [event.content for event in events] == results.balances and not gaps
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "victim", "data"),
     [("ab", "b", False), ("abc", "a", False), ("abc", "b", True), ("abc", "c", False)],
@@ -307,7 +307,7 @@ def test_the_loss_of_a_logs_broker_and_its_disk(
         assert [event.content for event in stored] == results.balances
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "back"), [("a", "a"), ("abc", "bc"), ("abc", "ac"), ("abc", "ab")]
 )
@@ -319,7 +319,7 @@ def test_a_restart_of_all_brokers(cluster: Cluster, names: str, back: str) -> No
         cluster.start(back)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_program_that_ends_before_its_log_is_back_is_told(cluster: Cluster) -> None:
     cluster.create("ab", data=True)
     with cluster.connect() as fabric:
@@ -331,7 +331,7 @@ def test_a_program_that_ends_before_its_log_is_back_is_told(cluster: Cluster) ->
         shop.publish({"n": 0})
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("victims", ["b", "abc"])
 def test_a_recovered_window_waits_for_new_suppliers(cluster: Cluster, victims: str) -> None:
     cluster.create("abc", data=True)

@@ -30,7 +30,7 @@ EXAMPLE = (
 )
 UV = os.environ.get("UV") or shutil.which("uv")
 UV_AND_THE_REST = [str(Path(UV or "").parent), os.environ["PATH"]]
-pytestmark = pytest.mark.skipif(UV is None, reason="no uv on PATH")
+pytestmark = [pytest.mark.fast, pytest.mark.skipif(UV is None, reason="no uv on PATH")]
 
 # What an extra brings, tried by something that uses it.
 USES = {
@@ -153,6 +153,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.mark.slow
+@pytest.mark.promise
 def test_the_core_alone(wheel: Path, tmp_path: Path) -> None:
     fresh = Environment(tmp_path, wheel)
     fresh.run(PIP[0])
@@ -202,14 +203,14 @@ def test_the_page_is_in_the_wheel(wheel: Path) -> None:
         assert "activebroker/http/page/index.html" in files <= set(packed.namelist())
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_licence_is_in_the_wheel(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as packed:
         (name,) = [name for name in packed.namelist() if name.endswith("licenses/LICENSE")]
         assert packed.read(name) == (ROOT / "LICENSE").read_bytes()
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_the_program_with_ray_and_spark(wheel: Path, tmp_path: Path) -> None:
     fresh = Environment(tmp_path, wheel)
@@ -217,7 +218,7 @@ def test_the_program_with_ray_and_spark(wheel: Path, tmp_path: Path) -> None:
     assert [line for line in fresh.python(PROGRAM).splitlines() if line in PRINTED] == PRINTED
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("extra", EXTRAS)
 def test_an_extra(wheel: Path, tmp_path: Path, extra: str) -> None:
@@ -228,7 +229,7 @@ def test_an_extra(wheel: Path, tmp_path: Path, extra: str) -> None:
     assert "activebroker 0." in fresh.run("activebroker --version")
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_project_of_uvs(wheel: Path, tmp_path: Path) -> None:
     init, add = re.findall(r"`(uv (?:init|add) .*?)`", INSTALL)

@@ -12,6 +12,8 @@ from sql_driver_for_tests import Trial, brokers, drawn, embedded, groups, partia
 from sql_generator_for_tests import WEIGHTS
 from sql_views_for_tests import views, views_at_brokers
 
+pytestmark = pytest.mark.fast
+
 SAMPLE = range(1, 41)
 
 
@@ -51,19 +53,19 @@ def test_a_lost_and_a_repeated_result_are_differences(tmp_path):
         assert trial.failure.startswith("at the end")
 
 
-@pytest.mark.slow(sample=10, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", SAMPLE[::4])
 def test_pipelines_in_one_process(first, tmp_path):
     check(embedded(range(first, first + 4), tmp_path))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [groups, partial, brokers])
 def test_distributed_pipelines(mode, tmp_path):
     check(mode(range(41, 46), tmp_path))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_pipelines_that_place_themselves(tmp_path):
     check(trials := auto(range(1, 11), tmp_path))
     for where in "small devices", "spools":
@@ -71,14 +73,14 @@ def test_pipelines_that_place_themselves(tmp_path):
             assert any(trial.counts[f"steps at {where} {when}"] for trial in trials)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "seeds"), [(views, range(3, 9)), (views_at_brokers, [2, 3, 4])])
 def test_views(mode, seeds, tmp_path):
     check(mode(seeds, tmp_path))
 
 
 @pytest.mark.spark
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(420)
 def test_pipelines_on_spark():
     """In a process of its own, since the shared session repeats no task."""

@@ -82,7 +82,7 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("round_seed", range(first, first + max(rounds, 1)))
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_job_with_drawn_features_is_right(round_seed, tmp_path):
     """`--rounds 1 --seed N` draws round N again."""
     run(draw_setup(round_seed), tmp_path)

@@ -259,7 +259,7 @@ def run_step(filter, batches):
     return done.result
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 def test_a_batch_that_passes_from_step_to_step_equals_plain_python(seed, tmp_path):
     """Without a fabric, many more expressions can be tried."""
     draw = random.Random(f"batch {seed}")
@@ -283,14 +283,14 @@ def test_a_batch_that_passes_from_step_to_step_equals_plain_python(seed, tmp_pat
         assert_same_letters(failed, [letter[:2] for letter in letters], index)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_chain_in_one_process_equals_plain_python(seed, tmp_path):
     draw = random.Random(f"changes {seed}")
     with ab.Fabric(NAMES, data=draw.choice((None, tmp_path / "data"))) as fabric:
         Chain(seed, fabric, tmp_path).play(draw.sample(CHANGES, 2))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_chain_in_the_workers_of_killed_brokers_equals_plain_python(seed, tmp_path):
     draw = random.Random(f"kills {seed}")
     changes = ["kill", "kill_workers", *draw.sample(CHANGES, 2)]

@@ -10,7 +10,7 @@ import pytest
 from pattern_oracle_for_tests import outcome
 from patterns_for_tests import Case, Driver, Spec, Tick, ids, pattern_of, random_case, trailing
 
-pytestmark = [pytest.mark.table, pytest.mark.skipif(bool(flink.missing()), reason=flink.missing())]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(flink.missing()), reason=flink.missing())]
 SAME = 2000  # cases; a few more are drawn, for the ties
 
 
@@ -49,7 +49,7 @@ def found(pattern, case):
 
 def test_generated_patterns_have_the_same_matches_and_timeouts(request, capsys):
     rng, cases = random.Random(request.config.getoption("seed")), []
-    while len(cases) < (SAME + 50) * request.config.getoption("rounds"):
+    while len(cases) < (SAME + 50) * (request.config.getoption("rounds") or 1):
         if not may_differ(case := random_case(rng, length=16)):
             cases.append(replace(case, within=case.within or 30) if case.skip else case)
     counts = Counter()

@@ -21,6 +21,7 @@ from activebroker.filters import FIFOFilter, KeyedFilter
 from activebroker.spark import apply, udf
 
 pytestmark = [
+    pytest.mark.fast,
     pytest.mark.spark,
     pytest.mark.timeout(300),  # the first one starts Spark, slow on a busy machine
     # pyspark warns of every newer major version of pandas; nothing here uses pandas.
@@ -125,7 +126,7 @@ def test_an_exact_predicate_needs_no_python(ticks: Any) -> None:
     assert "MapInArrow" not in found._jdf.queryExecution().toString()
 
 
-@pytest.mark.slow(sample=11)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "expected"),
     [
@@ -155,7 +156,7 @@ def test_streams_in_order(ticks: Any) -> None:
     assert numbers(together) == [0, 1, 5]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_output_type_and_the_end_of_streams(ticks: Any) -> None:
     found = table_of(apply(ticks, Count, supplier="name", order_by="number"))
     rows = sorted(found.to_pylist(), key=lambda row: str(row["name"]))
@@ -174,7 +175,7 @@ class RisingByName(KeyedFilter):
             super().enqueue(event)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "supplier"), [(Rising, None), (Rising, "name"), (RisingByName, None)]
 )
@@ -204,7 +205,7 @@ def test_an_error_fails_the_job_or_is_counted(spark: Any, ticks: Any) -> None:
     assert lost.value == 1
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_nested_columns_and_moments(spark: Any) -> None:
     rows = [
         {"number": n, "at": datetime(2024, 3, 31, 2, n), "where": {"x": n / 2, "tags": ["a"] * n}}
@@ -266,7 +267,7 @@ def test_a_missing_value_is_refused(spark: Any) -> None:
         apply(df, Even, event_type=Tick).collect()
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "arguments", "expected"),
     [

@@ -235,7 +235,7 @@ KILLS = [
 
 @pytest.mark.timeout(900)  # for many rounds
 @pytest.mark.parametrize(("kill", "place"), KILLS)
-@pytest.mark.table
+@pytest.mark.slow
 def test_kills_cost_no_event(
     kill: Callable[[Stage, Program], None], place: str, stage: Stage, request: pytest.FixtureRequest
 ) -> None:
@@ -260,7 +260,7 @@ def test_kills_cost_no_event(
         print(f"{what}: median {median(seconds):.2f} s, worst {max(seconds):.2f} s")
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_moves_to_and_from_spark(stage: Stage) -> None:
     driver = stage.driver("place = SparkPlace(tasks=2)", COUNTED, "say()")
     driver.line(STARTING)
@@ -343,7 +343,7 @@ def test_what_is_to_run_again_and_what_is_not(stage: Stage) -> None:
     subscription.close()
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_where_tasks_cannot_join_a_job_runs_for_each_micro_batch(stage: Stage) -> None:
     driver = stage.driver(NO_ROUTE, OURS, COUNTED, "say()")
     driver.line(STARTING)
@@ -356,7 +356,7 @@ def test_where_tasks_cannot_join_a_job_runs_for_each_micro_batch(stage: Stage) -
     subscription.close()
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_where_no_broker_can_be(stage: Stage) -> None:
     driver = stage.driver("say()")
     driver.line(STARTING)

@@ -121,14 +121,14 @@ def test_the_first_micro_batch_runs_again_with_the_same_start(spark: Any, scene:
     assert scene.written() == list(range(4, 12))
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_query_outlives_the_broker_of_its_logs(
     spark: Any, scene: Scene, pytestconfig: pytest.Config
 ) -> None:
     reader = spark.readStream.format("activebroker").option("maxEventsPerTrigger", 30_000)
     query = scene.writer(reader.load("in")).start("out")
     events = scene.output.subscribe(since=0, timeout=5 * PATIENCE)
-    rounds = pytestconfig.getoption("rounds")
+    rounds = pytestconfig.getoption("rounds") or 1
     for first in range(0, rounds * 50_000, 50_000):
         scene.publish(range(first, first + 50_000))
         assert next(iter(events)).content.n == first
@@ -138,7 +138,7 @@ def test_a_query_outlives_the_broker_of_its_logs(
     assert scene.written() == list(range(rounds * 50_000))
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_batch_is_read_and_written(spark: Any, scene: Scene) -> None:
     reader = spark.read.format("activebroker")
     assert reader.load("in").count() == 0
@@ -169,7 +169,7 @@ def test_a_stream_from_a_store_continues_over_a_takeover(
     assert spark.read.format("activebroker").load("stored", since=1500).count() == 500
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_mistakes_are_told_through_spark(spark: Any, scene: Scene) -> None:
     from pyspark.errors import PySparkException
 

@@ -171,7 +171,7 @@ def test_a_micro_batch_tells_the_same_of_its_events() -> None:
         )
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_function_of_sql_says_which_arguments_it_takes(spark: Any, ticks: Any) -> None:
     from pyspark.errors import PythonException
 

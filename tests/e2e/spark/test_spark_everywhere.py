@@ -21,7 +21,7 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.events import type_of
 from activebroker.spark import apply, udf
 
-pytestmark = [pytest.mark.spark, pytest.mark.table, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.spark, pytest.mark.slow, pytest.mark.timeout(1800)]
 
 AT_ONCE = 25  # filters in one query
 PADDED = [

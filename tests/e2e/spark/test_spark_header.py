@@ -166,7 +166,7 @@ class First(ab.FIFOFilter):
             super().enqueue(event)
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "expected"), [("a.b", 2), ("`a.b`", 2), ("c`d", 3), ("route.stops", 3)]
 )

@@ -35,7 +35,7 @@ print(json.dumps([home, found, left, os.listdir(), "JAVA_HOME" in os.environ]))
 """
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_without_any_java_installed(tmp_path: Path) -> None:
     programs, cwd = tmp_path / "bin", tmp_path / "cwd"
     programs.mkdir()

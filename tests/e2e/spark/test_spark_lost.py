@@ -252,7 +252,7 @@ def during_jobs(program: Program, folder: Path, lose: Callable[[Program], None])
     marks[2].touch()
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_session_of_ours(programs: Programs, tmp_path: Path) -> None:
     program = programs.run(PROGRAM + DERIVED, str(tmp_path / "folder"))
     assert ask(program, "publish(100), all_came()") == [None, True]
@@ -277,7 +277,7 @@ def test_a_session_of_ours(programs: Programs, tmp_path: Path) -> None:
     assert list((tmp_path / "tmp").iterdir()) == []
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_session_of_the_program(programs: Programs, tmp_path: Path) -> None:
     program = programs.run(PROGRAM + OWN + DERIVED, str(tmp_path / "folder"))
     settings = ["local[3]", 3, "Asia/Tokyo", 1200]
@@ -309,7 +309,7 @@ def test_a_session_that_cannot_start(programs: Programs, tmp_path: Path) -> None
     assert list((tmp_path / "tmp").iterdir()) == []
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.parametrize("lose", [kill, stop, stop_inside])
 @pytest.mark.parametrize("own", ["", OWN], ids=["ours", "the program's"])
 def test_a_session_lost_during_jobs(
@@ -330,7 +330,7 @@ def leave(program: Program) -> None:
     until(lambda: not javas(program) or time.monotonic() > soon)
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_the_end_of_the_program_during_jobs(programs: Programs, tmp_path: Path) -> None:
     """Consumers elsewhere get what it has published."""
     _, address = programs.broker("hub")
@@ -344,7 +344,7 @@ def test_the_end_of_the_program_during_jobs(programs: Programs, tmp_path: Path) 
     assert told(program) == []
 
 
-@pytest.mark.table
+@pytest.mark.slow
 def test_a_filter_that_always_kills_java(programs: Programs, tmp_path: Path) -> None:
     """It loses its own event; jobs that it has killed with it are run again without it."""
     program = programs.run(PROGRAM + KILLER + DERIVED, str(tmp_path / "folder"))
@@ -357,7 +357,7 @@ def test_a_filter_that_always_kills_java(programs: Programs, tmp_path: Path) -> 
     assert ask(program, "all_came()") is True
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 def test_java_is_killed_again_and_again(
     programs: Programs, tmp_path: Path, pytestconfig: pytest.Config
@@ -365,7 +365,7 @@ def test_java_is_killed_again_and_again(
     """At any time, also while it starts; but not so often that a job is given up."""
     chance = random.Random(pytestconfig.getoption("seed"))
     program = programs.run(PROGRAM + DERIVED, str(tmp_path / "folder"))
-    for _ in range(pytestconfig.getoption("rounds")):
+    for _ in range(pytestconfig.getoption("rounds") or 1):
         for _ in range(2):
             until(lambda: ask(program, "publish(1)") or javas(program))
             pause = time.monotonic() + chance.choice([0.0, 1.0, chance.uniform(0.0, 15.0)])

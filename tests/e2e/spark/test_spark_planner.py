@@ -341,7 +341,6 @@ def test_a_large_table_refuses_keys_that_are_no_fields(spark, is_hidden):
         run(steps, inputs)["out"].collect()
 
 
-@pytest.mark.slow(ci=True)
 @pytest.mark.no_connect
 def test_fused_steps_call_each_function_once_and_lose_the_same_rows(spark):
     calls = spark.sparkContext.accumulator(0)

@@ -77,7 +77,7 @@ PUSHED = [
 ]
 
 
-@pytest.mark.slow(sample=9, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("filter", "pushed"), PUSHED, ids=[each for _, each in PUSHED])
 def test_the_source_gets_the_condition(flights: Any, filter: object, pushed: str) -> None:
     plan = apply(flights, filter)._jdf.queryExecution().executedPlan().toString()
@@ -105,7 +105,7 @@ NATIVE = [
 ]
 
 
-@pytest.mark.slow(sample=9, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", NATIVE)
 def test_nothing_runs_in_python(flights: Any, filter: Any) -> None:
     found = apply(flights, filter)

@@ -129,7 +129,7 @@ def test_tombstones_stay_tombstones() -> None:
     assert found == expected and {each[2] for each in found} == {True, False}
 
 
-@pytest.mark.slow(sample=29)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", FILTERS, ids=lambda f: FilterSpec.of(f).name)
 def test_same_as_plain_python(filter: object) -> None:
     plain, spark = make_runners(filter, EventType.of(Sample))
@@ -144,7 +144,7 @@ def test_same_as_plain_python(filter: object) -> None:
     assert told(spark.end_all()) == told(plain.end_all())
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_channel_without_a_type() -> None:
     plain, spark = make_runners(samples.Rows, ANY)
     rng = np.random.default_rng(0)
@@ -155,7 +155,7 @@ def test_channel_without_a_type() -> None:
     assert told(spark.run(items)) == expected
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_events_of_an_earlier_version_of_the_class() -> None:
     """Those that lack a field have its default, also before Spark's own filter."""
     before = make_dataclass("Sample", [(f.name, f.type) for f in fields(Sample)][1:])
@@ -176,7 +176,7 @@ def test_events_of_an_earlier_version_of_the_class() -> None:
         assert told(spark.run(items)) == expected
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_stops_at_the_first_error() -> None:
     plain, spark = make_runners(samples.Strict, EventType.of(Sample))
     items = make_items(0)
@@ -185,7 +185,7 @@ def test_stops_at_the_first_error() -> None:
     assert told(spark.run(items)) == expected
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "filter",
     [(samples.Outlier, 30.0), samples.Pairs, samples.Hooked, samples.PerName],
@@ -220,7 +220,7 @@ def test_parameters_are_reconfigured() -> None:
     assert min(numbers(runners[0].run(make_items(4)))) == 0
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_filter_that_cannot_be_made_loses_the_events() -> None:
     _, spark = make_runners(samples.Broken, EventType.of(Sample))
     result = spark.run(make_items(0))

@@ -6,7 +6,7 @@ from stored_keys_for_tests import Tally, Visit, visit_all
 import activebroker as ab
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_filter_with_a_state_store_moves_to_spark_and_back(spark):
     class Large(Tally):
         def on_start(self):

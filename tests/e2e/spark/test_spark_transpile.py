@@ -131,7 +131,7 @@ def in_python(function: Callable[..., Any], arguments: str) -> list[Any]:
     return [function(*row) for row in rows]
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow
 @pytest.mark.parametrize(("function", "arguments"), TRANSPILED)
 def test_a_udf_runs_without_python(
     frame: Any, function: Callable[..., Any], arguments: str

@@ -73,7 +73,7 @@ def kill(scene, *hosts):
     scene.net.run_for(FOUND_LOST + 15)
 
 
-@pytest.mark.slow(sample=25)
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["direct", "relay", "sequencer"])
 @pytest.mark.parametrize(
     "meanwhile", ["", "recover", "move", "recover, move", "change", "move, late", "relay"]
@@ -102,7 +102,7 @@ def test_a_filter_gets_each_event_once(way, meanwhile, more):
     assert sink.traces == [f"{n}/{n + 1}" for n in range(4 + more)]
 
 
-@pytest.mark.slow(sample=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["plain", "key groups", "below a filter", "moved"])
 @pytest.mark.parametrize("idle_timeout", [None, 5])
 def test_a_recovered_window_first_makes_again_what_consumers_have(shape, idle_timeout):
@@ -149,7 +149,7 @@ def test_it_also_waits_for_a_small_device_that_has_opened_and_not_sent_again():
     assert not scene.host("west").reports
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("until", ["return", "forget", "forget declared", "idle"])
 @pytest.mark.parametrize("recovers", [False, True])
 def test_an_absent_device_holds_the_watermark_of_a_later_window(until, recovers):
@@ -184,7 +184,7 @@ class InOrder(Together):
     time = "n"
 
 
-@pytest.mark.slow(sample=9)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Apart, Together, InOrder])
 @pytest.mark.parametrize("lost", [(), ("atlanta",), ("atlanta", "dallas")])
 def test_key_groups_get_each_event_once(filter, lost):
@@ -207,7 +207,7 @@ def test_key_groups_get_each_event_once(filter, lost):
         assert sink.of(name) == [f"{n}/{n + 1}" for n in range(count)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("spread", [False, True])
 def test_forgetting_a_device_that_a_recovered_window_awaits(spread):
     scene = scene_of()
@@ -265,7 +265,7 @@ def test_an_absent_device_holds_a_watermark_only_while_its_offer_overlaps():
     assert not scene.directory.graph.out_of(device.outlet)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])
 @pytest.mark.parametrize("widening", ["parameters", "switch", "switch to root"])
 def test_a_supplier_is_connected_before_a_predicate_widens(at, widening):

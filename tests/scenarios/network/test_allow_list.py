@@ -158,7 +158,7 @@ BREACHES = {
 }
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("breach", BREACHES)
 def test_a_breach_expels_its_sender_and_harms_nobody(breach):
     scene = Setting()

@@ -24,7 +24,7 @@ from activebroker.simulation.model.filters import ITEM, KEY, Count, Item
 from activebroker.simulation.world.spools import Spooled
 from activebroker.windows import Aggregate, Sum, Tumbling
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 BLOB = 1000
 
 

@@ -52,7 +52,7 @@ def test_a_partial_window_counts_replayed_events_or_finds_them_late(before, size
     assert results() == [*sizes, 4] and page(scene, "w").failed == failed
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_replay_before_a_supplier_has_rejoined_keeps_its_state_below_a_join():
     job = Job((Link("model", fails=True), Link("join"), Link("count")))
     steps = [Step(at, "publish", object=n, choice=20) for at in (0.0, 12.0) for n in (0, 1)]

@@ -72,7 +72,7 @@ def watched_log(scene, monkeypatch):
     return sizes, states
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Hoard, Padded])
 def test_no_entry_and_no_snapshot_has_a_block_or_much_output(filter, monkeypatch):
     scene = Scene(replicated=True, block=SIZE // 2)
@@ -89,7 +89,7 @@ def test_no_entry_and_no_snapshot_has_a_block_or_much_output(filter, monkeypatch
     ends(scene)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", [0, 0.2])
 def test_a_new_copy_fetches_the_blocks_before_it_counts(loss):
     scene, source, sink = hoarding(brokers=4, loss=loss)
@@ -110,7 +110,7 @@ def damage(scene, name, count=3):
         copy.blobs._table[blob.digest] = bytes(blob.size)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_damaged_block_is_fetched_from_another_copy(caplog):
     scene, source, sink = hoarding()
     damage(scene, "hub")
@@ -118,7 +118,7 @@ def test_a_damaged_block_is_fetched_from_another_copy(caplog):
     assert caplog.text.count("has replaced a damaged block") == 3
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_block_that_no_copy_has_stops_its_filter_and_nothing_else():
     scene, source, sink = hoarding()
     direct = scene.subscribe("west", "x")

@@ -9,7 +9,7 @@ from activebroker.protocol.requests import CloseSupplier, OpenSupplier
 BYTES = 1 << 14
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_all_copies_compact_their_logs_and_every_request_is_answered(monkeypatch):
     monkeypatch.setattr(machine, "BUSY_BYTES", BYTES, raising=False)
     scene, closed, sizes = Scene(replicated=True), [], []

@@ -129,7 +129,7 @@ def disturbed(seed: int) -> None:
     chat.check(whole, parts)
 
 
-@pytest.mark.slow(ci=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_the_order_outlasts_moves_and_deaths(seed: int) -> None:
     disturbed(seed)
@@ -144,7 +144,7 @@ def test_it_does_not_if_the_sequencer_saves_nothing(monkeypatch: pytest.MonkeyPa
             disturbed(seed)
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ROUTED.values())
 def test_it_holds_with_each_routing_policy(policy: str) -> None:
     chat = Chat(1, routing=policy, zones=2)

@@ -113,7 +113,7 @@ def test_a_checkpoint_that_is_ahead_of_its_subscribers_does_not_go_with_it(messa
     assert sink.traces == counted(4)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["none", "last moves", "middle moves", "subscriber leaves"])
 @pytest.mark.parametrize("milliseconds", range(0, 600, 40))
 def test_a_death_at_any_moment_of_a_checkpoint_loses_nothing(change, milliseconds):

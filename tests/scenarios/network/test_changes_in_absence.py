@@ -34,7 +34,7 @@ def test_no_filter_is_derived_beside_a_stopped_one(stopped):
         stopped.scene.derive(All, "supplier", stopped.name)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["", "lost before", "lost after", "lost below", "moved"])
 @pytest.mark.parametrize(("filter", "copies"), [(All, 1), (Twice, 2)])
 def test_a_filter_leaves_a_supplier_that_is_away(filter, copies, then):

@@ -22,7 +22,7 @@ from activebroker.shipping.packer import pack
 from activebroker.simulation.checks.gaps import reported
 from activebroker.simulation.model.filters import KEY, Count, Twice
 
-pytestmark = pytest.mark.slow(sample=5, ci=2)
+pytestmark = pytest.mark.slow
 either_client = pytest.mark.parametrize("is_minimal", [False, True], ids=["full", "minimal"])
 
 

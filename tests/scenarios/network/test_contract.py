@@ -35,9 +35,9 @@ def deadly(seed: int) -> Scenario:
 
 
 def blocks(first: int, end: int) -> list[object]:
-    """The first seed of each test; all but one test are for the night."""
+    """The first seed of each test; all but one test are slow."""
     later = range(first + SEEDS_A_TEST, end, SEEDS_A_TEST)
-    return [first, *(pytest.param(each, marks=pytest.mark.table) for each in later)]
+    return [first, *(pytest.param(each, marks=pytest.mark.slow) for each in later)]
 
 
 def check(first: int, scenario_of: Callable[[int], Scenario]) -> None:
@@ -46,13 +46,13 @@ def check(first: int, scenario_of: Callable[[int], Scenario]) -> None:
         assert not outcome.violations, f"seed {seed}: " + "\n".join(outcome.violations)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", blocks(0, 160))
 def test_random_programs(first: int) -> None:
     check(first, undisturbed)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", blocks(1000, 1060))
 def test_random_programs_on_a_network_that_loses_and_repeats(first: int) -> None:
     check(first, lossy)

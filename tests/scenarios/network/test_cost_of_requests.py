@@ -44,7 +44,7 @@ def costs(filters: int, at: str) -> dict[str, int]:
     return {name: lines_of(request) for name, request in requests.items()}
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])
 def test_a_request_about_one_channel_costs_no_more_than_a_pass_over_the_others(at: str) -> None:
     few, many = costs(15, at), costs(60, at)

@@ -39,7 +39,7 @@ SPLICES = {
 }
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("consumers", [(), ("dallas",)], ids=["all", "some"])
 @pytest.mark.parametrize("splice", SPLICES)
 def test_a_step_with_another_parent_gets_the_events_on_their_way_to_a_relay(splice, consumers):
@@ -96,7 +96,7 @@ class Branches(Scene):
         assert all(each.traces == counted(self.source, 2) for each in self.sinks)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("parent", ["x", "top"])
 def test_many_branches_change_about_as_fast_as_one(parent):
     def seconds(count):
@@ -111,7 +111,7 @@ def test_many_branches_change_about_as_fast_as_one(parent):
     assert seconds(6) < 2 * seconds(1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["late", "lost"])
 def test_all_branches_continue_if_one_cannot_pause(fault):
     scene = Branches(3, "top")
@@ -132,7 +132,7 @@ def test_all_branches_continue_if_one_cannot_pause(fault):
     scene.check(envelope_of(Count))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("parent", ["log", "mid"])
 def test_a_step_below_a_log_pauses_after_all_that_a_changed_step_above_has_stored(parent):
     scene, first = Scene(), step("first", "x")

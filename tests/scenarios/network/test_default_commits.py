@@ -93,7 +93,7 @@ def test_results_arrive_once_after_the_death_of_their_broker(is_right):
 
 
 @CASES
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_planted_fault_of_uncommitted_output_is_found(is_right, monkeypatch):
     monkeypatch.setattr(RunnerOperator, "holds_output", lambda self: self.commits)
     assert not all(map(is_right, range(5)))

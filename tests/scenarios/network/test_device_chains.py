@@ -116,6 +116,7 @@ def started(fleet, **steps):
     return intake, device
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_a_device_runs_maps_and_filters_as_one_chain(fleet, deterministic):
     steps = {
@@ -238,7 +239,7 @@ def test_a_chain_stays_if_it_saves_bytes_or_is_not_automatic(fleet, is_automatic
 
 
 @pytest.mark.parametrize("fleet", range(24), indirect=True)
-@pytest.mark.slow(sample=12, ci=2)
+@pytest.mark.slow
 def test_windows_equal_plain_python_through_kills_moves_and_lost_messages(fleet):
     draw, net = fleet.draw, fleet.net
     shape, lateness = draw.choice([Tumbling(10), Hopping(10, 5)]), draw.choice([0, 4])

@@ -186,7 +186,7 @@ def reopen(device):
 
 
 @pytest.mark.parametrize("seed", range(16))
-@pytest.mark.slow(sample=8, ci=2)
+@pytest.mark.slow
 def test_results_equal_plain_python_through_kills_offloads_and_lost_messages(fleet_of, seed):
     assert play(fleet_of(seed))
 

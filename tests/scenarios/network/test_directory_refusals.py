@@ -81,7 +81,7 @@ REFUSALS: list[tuple[Ask, type[ActiveBrokerError], str]] = [
 ]
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("ask", "error", "text"), REFUSALS)
 def test_a_refusal_says_what_to_do_and_changes_nothing(
     ask: Ask, error: type[ActiveBrokerError], text: str

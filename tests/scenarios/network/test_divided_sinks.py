@@ -37,7 +37,7 @@ def test_a_replay_waits_for_all_shards():
     assert records_in(scene.written) == scene.due()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("discards", [False, True])
 def test_the_next_sink_gets_what_closed_shards_have_not_written(discards):
     scene = Divided()

@@ -18,7 +18,7 @@ def end(net, *names):
         net.kill(name)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("brokers", [3, 5])
 def test_the_first_broker_with_an_empty_disk_waits_for_the_data(brokers):
     """Of five brokers, it and the two spares are a majority, and all are empty."""
@@ -39,7 +39,7 @@ def test_the_first_broker_with_an_empty_disk_waits_for_the_data(brokers):
     assert hub.host.joined and hub.head.id in copies_of(net.directory).roster.holders
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_voter_without_a_majority_resumes_the_fabric_with_a_broker_that_has_no_vote():
     net = Restarts(3, OTHERS[:3], replicated=True).net
     net.run_for(5.0)

@@ -136,7 +136,7 @@ def test_a_filter_below_is_lost_again_in_its_new_epoch(is_checkpointed):
     assert all(numbers(sink).count(n) == 2 for n in {*range(source.published)} - reported)
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "when", "gaps"),
     [

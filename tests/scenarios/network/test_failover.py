@@ -9,6 +9,8 @@ from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import All, Count, CountAll
 from activebroker.simulation.world.host import Host
 
+pytestmark = pytest.mark.fast
+
 
 def kill_amid_events(monkeypatch, victim, brokers, data):
     """Only brokers can take the filter: its deployer has left, and its subscriber is a filter."""

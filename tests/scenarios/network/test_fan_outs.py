@@ -80,6 +80,7 @@ def crowd_of(tmp_path):
         each.spool.close()
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(("before", "flows"), [(0, 2 * 4 + 5), (1, 2 * 4 + 5), (3, 10), (6, 10)])
 def test_flows_grow_with_devices_plus_subscriptions(crowd_of, before, flows):
     crowd = crowd_of()
@@ -143,7 +144,7 @@ def test_a_fan_out_ends_after_its_devices_and_subscriptions(crowd_of):
 
 
 @pytest.mark.parametrize("seed", range(12))
-@pytest.mark.slow(sample=6, ci=3)
+@pytest.mark.slow
 def test_each_event_arrives_once_through_moves_kills_and_lost_messages(crowd_of, seed):
     crowd = crowd_of(seed=seed)
     draw, net = crowd.draw, crowd.net
@@ -322,7 +323,7 @@ def test_a_filter_forgets_the_outlet_of_a_device_that_has_sent_it_nothing(crowd_
     assert not (inlet.sources.waiting or inlet.sources.leaving)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_burst_of_subscriptions_changes_the_predicates_of_a_fleet_rarely(crowd_of, monkeypatch):
     monkeypatch.setattr(bursts, "BUDGET", 8)
     monkeypatch.setattr(bursts, "PERIOD", 60.0)

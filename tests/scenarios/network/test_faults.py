@@ -88,7 +88,7 @@ def test_who_subscribes_after_the_stop_is_told(scene: Scene) -> None:
     scene.finish()
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", range(0, 200, 8))
 def test_a_filter_that_stops_while_it_moves(milliseconds: int) -> None:
     scene = Scene(milliseconds)
@@ -278,7 +278,7 @@ def test_a_slow_consumer_does_not_hold_up_a_move(scene: Scene) -> None:
     scene.finish()
 
 
-@pytest.mark.slow(sample=32)
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", ["east", "atlanta", "dallas", "west"])
 @pytest.mark.parametrize("milliseconds", [0, 5, 15, 30, 60, 90, 120, 200])
 def test_whoever_dies_amid_a_move_the_others_go_on(dead: str, milliseconds: int) -> None:

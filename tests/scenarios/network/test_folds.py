@@ -42,7 +42,7 @@ CHANGES = {
 }
 
 
-@pytest.mark.slow(sample=15)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("consumer", ["west", "east", "atlanta"])
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])
@@ -65,7 +65,7 @@ def test_a_report_and_the_loss_of_a_bystander_unfold_nothing(at, monkeypatch):
     assert counted == [(30, 30)] * len(GROUPS)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0.0, 1.0], ids=["under way", "acknowledged"])
 def test_a_recovered_filter_comes_as_far_as_it_had_without_checkpoints(pause):
     scene = Folded("atlanta")

@@ -18,7 +18,7 @@ from activebroker.simulation.run import hush, run
 from activebroker.simulation.scenarios.churn import KINDS
 from activebroker.simulation.seeds import AIMED, CHURN, scenario_of
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 
 
 class Hoard(FIFOFilter):
@@ -106,7 +106,6 @@ def away(scene, sink, name):
     net.run_for(60)
 
 
-@pytest.mark.slow(ci=3)
 @pytest.mark.parametrize("step", [None, All, Count])
 @pytest.mark.parametrize("others", ["", "BCDEFGHI"])
 @pytest.mark.parametrize("is_idle", [False, True])
@@ -164,7 +163,6 @@ def test_an_open_gap_gets_an_end_that_holds_for_all_streams_of_its_supplier(scen
     assert [(gap.first, gap.last) for gap in scene.ask("east", ReadGaps(name))] == [(1, last)]
 
 
-@pytest.mark.slow(ci=3)
 @pytest.mark.parametrize("seed", range(len(KINDS)))
 def test_suppliers_come_and_go_amid_other_faults(seed):
     with hush():

@@ -45,7 +45,7 @@ def give(scene, to, source, head, *buffers):
     return scene.host(to).node.handle(FrameArrived(head, buffers, source), scene.net.env.now)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("routing", ["direct", "hierarchical"])
 @pytest.mark.parametrize("dies", ["hub", "oslo"])
 def test_a_device_continues_through_another_broker(dies, routing):
@@ -79,7 +79,7 @@ def test_a_device_behind_a_distant_link_changes_its_gateway_in_time():
     assert sink.traces == ["0"] and "pump" in scene.directory.members
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "faults", [{"bandwidth": 8000}, {"loss": 0.1, "reordering": 0.1, "duplication": 0.1}]
 )
@@ -107,7 +107,7 @@ def test_two_that_never_hear_each_other_take_a_detour_until_they_do():
     scene.finish(sink)
 
 
-@pytest.mark.slow(ci=21)
+@pytest.mark.slow
 @pytest.mark.parametrize("replicated", [True, False])
 @pytest.mark.parametrize("seconds", [14, 11, 18, 60])
 @pytest.mark.parametrize(

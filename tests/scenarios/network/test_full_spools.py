@@ -12,6 +12,8 @@ from activebroker.simulation.model.filters import Count
 from activebroker.simulation.model.logs import FULL
 from activebroker.spool.lane import LaneRecord
 
+pytestmark = pytest.mark.fast
+
 
 def small_site(*filters, **options):
     site = Site(*filters, **options)

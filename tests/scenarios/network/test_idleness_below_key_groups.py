@@ -42,7 +42,7 @@ def windows_below(filter, time="n"):
     return scene, lambda: [each.size for batch in batches for each in batch.contents()]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Apart, Together, InOrder])
 def test_a_window_waits_for_events_that_a_key_group_delays(filter):
     scene, sizes = windows_below(filter)

@@ -35,7 +35,7 @@ def places(scene: Scene) -> set[str]:
     return {at for each in (channel, *channel.branches) for at in scene.places(each.name)}
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", [["atlanta"], ["dallas"], ["atlanta", "dallas"]], ids="+".join)
 def test_parameters_change_after_the_merger_or_a_key_group_was_recovered(dead):
     scene = partitioned(("atlanta", "dallas"), 2)
@@ -62,7 +62,7 @@ def lose_during_move(scene: Scene, to: str, dead: str):
     return answer
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["none", "subscriber", "supplier", "idle broker"])
 def test_key_groups_move_while_an_uninvolved_process_dies(role):
     scene = partitioned(("atlanta",), 3)

@@ -31,7 +31,7 @@ def is_open(scene: Scene, name: str = NAME) -> bool:
     return not scene.directory.graph.channels[name].closed
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["leaves", "dies"])
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta"])
 def test_what_nobody_holds_ends_when_its_lease_has_run_out(scene: Scene, at: str, how: str) -> None:

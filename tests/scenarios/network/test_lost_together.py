@@ -47,7 +47,7 @@ def test_a_device_sends_again_what_was_lost_with_its_relay(spool):
         assert {each.intake.error.cause for each in sinks} == {Cause.LOST_WHILE_CLOSING}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_job_expects_no_last_events_if_only_a_silent_supplier_is_left():
     job, faults = Job((Link("upper"),), offers=True), (Fault(0.5, "crash", 2),)
     scenario = Scenario(0, Options(brokers=1, sources=2), (Step(0.0, "publish"),), faults, job)

@@ -25,7 +25,7 @@ def time_passes(scene: Scene, at: str) -> None:
     scene.net.run_for(2.0)
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])
 @pytest.mark.parametrize("action", [one_more, time_passes])
 def test_among_many_as_among_few(action: Callable[[Scene, str], None], at: str) -> None:

@@ -62,7 +62,7 @@ def absence(filter=None, logged=False):
     return scene, source, sink
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("logged", [False, True])
 @pytest.mark.parametrize("filter", [None, Count])
 def test_an_absence_spans_a_restart(filter, logged):
@@ -78,7 +78,7 @@ def test_an_absence_spans_a_restart(filter, logged):
     assert ([int(each[0]) for each in sink.traces], told(sink)) == expected
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("logged", [False, True])
 @pytest.mark.parametrize("then", ["", "restart", "new stream"])
 def test_suppliers_end_with_the_restart(then, logged):
@@ -117,7 +117,7 @@ def test_the_end_of_a_stream_is_no_missed_event(filter, at):
 
 
 @pytest.mark.usefixtures("durable")
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("above", [None, "dallas", "supplier"])
 @pytest.mark.parametrize("then", ["", "exit", "reopen twice", "recovery"])
 def test_a_new_stream_has_a_new_state_after_a_repair(above, then):
@@ -140,7 +140,7 @@ def test_a_new_stream_has_a_new_state_after_a_repair(above, then):
     assert sink.traces == ["1/2/2"]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("above", [None, Twice])
 @pytest.mark.parametrize("kind", [{"source": True}, {"spool": "disk"}], ids=["source", "spool"])
 def test_so_has_that_of_a_supplier_that_can_read_again(kind, above):
@@ -178,7 +178,7 @@ class ByGroupOfAll(ByGroup):
 
 
 @pytest.mark.usefixtures("durable")
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [ByGroup, ByGroupOfAll])
 def test_a_stopped_key_group_and_the_filters_below_get_the_end_of_a_stream(filter):
     scene = Scene(brokers=("atlanta", "dallas", "miami"), data=1, rejoining=True, restarts=True)
@@ -250,7 +250,7 @@ def test_a_batch_is_repeated_with_a_state_that_another_process_has_ended(keep, a
     assert [e.first for e in scene.ask("hub", ReadGaps(channel))] == [begin_of(2)[1]] * keep
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["stays", "moves", "is closed"])
 def test_input_that_waits_for_a_table_at_a_cut_off_supplier(then):
     shop = Shop(rejoining=True)

@@ -8,6 +8,8 @@ from scene_for_tests import COUNTED, FOUND_LOST, Scene
 from activebroker.core.errors import MoveFailed
 from activebroker.simulation.model.filters import Count
 
+pytestmark = pytest.mark.fast
+
 PLACES = "supplier", "atlanta", "dallas", "consumer"
 NODES = {"supplier": "east", "consumer": "west"}
 
@@ -60,7 +62,7 @@ def test_all_stay_if_the_destination_refuses_one(at, refused):
     chain.check(NODES.get(at, at))
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [n / 8 for n in range(16)])
 @pytest.mark.parametrize("victim", ["atlanta", "dallas"])
 def test_they_come_together_again_after_a_loss(victim, delay):

@@ -57,7 +57,7 @@ class Sites(Scene):
             assert sink.traces == [f"{n}/{n + 1}" for n in range(self.source.published)]
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "near"])
 @pytest.mark.parametrize("policy", ["direct", *ROUTED.values()])
 def test_a_derived_channel_enters_a_zone_once_also_after_a_move(policy: str, at: str) -> None:
@@ -78,7 +78,7 @@ def test_equal_filters_cost_one_copy(at: str) -> None:
     scene.check_counted(sinks)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", ["far", "near", FAR[0]])
 def test_a_death_costs_the_others_no_event(dead: str) -> None:
     scene = Sites()
@@ -127,7 +127,7 @@ def test_filters_with_different_predicates_share_the_union() -> None:
     assert [e.traces for e in sinks] == [[str(n) for n in range(8) if n % 4 in e] for e in wanted]
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ROUTED.values())
 def test_within_a_zone_a_derived_channel_takes_the_paths_of_its_policy(policy: str) -> None:
     scene = Sites(zones=1, routing=policy)

@@ -148,7 +148,7 @@ def test_reports_flushes_neighbours_and_checkers_unfold_nothing(how, monkeypatch
     assert unfolded <= {"x.5"}
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["where", "supplier", "atlanta"])
 def test_a_slow_subscriber_leaves_the_stream_alone_and_returns(how, monkeypatch):
     scene, sinks, source = crowd(how, 5)
@@ -170,7 +170,7 @@ def test_a_slow_subscriber_leaves_the_stream_alone_and_returns(how, monkeypatch)
         assert sink.traces == [str(n) for n in range(group, source.published, 5)]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["west", "east"])
 @pytest.mark.parametrize("how", ["where", "supplier"])
 def test_a_slow_subscriber_runs_out_of_its_own_credit_and_returns(how, host):
@@ -227,7 +227,7 @@ def test_a_folded_filter_has_the_offsets_of_all_its_suppliers():
     assert [len(sink.traces) for sink in sinks] == [3] * 5
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["where", "supplier"])
 def test_a_narrow_part_does_not_overtake_events_that_wait_for_credit(how):
     scene = Scene()

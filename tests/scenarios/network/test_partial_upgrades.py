@@ -113,7 +113,7 @@ CHANGES = {
 }
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 def test_other_changes_are_refused_until_all_key_groups_are_migrated(change):
     scene = HalfUpgraded(Cents, to_cents)

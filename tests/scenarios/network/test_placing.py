@@ -33,7 +33,7 @@ def at(scene: Scene, channel: str) -> tuple[str, str]:
 ORDERS = list(itertools.permutations(["able", "unable", "derive", "publish"]))
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", ORDERS, ids="-".join)
 def test_every_order_of_joining_and_deriving_works(steps: tuple[str, ...], scene: Scene) -> None:
     scene.net.refusing.add("dallas")

@@ -55,7 +55,7 @@ def two_parents() -> tuple[Scene, Source, Source]:
     return scene, scene.supplier("east", "A"), other
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "started"), [*(("join", n) for n in range(6)), *(("halves", n) for n in range(5))]
 )
@@ -81,7 +81,7 @@ def test_nothing_is_left_when_a_step_can_run_nowhere(kind, started):
     scene.finish()
 
 
-@pytest.mark.slow(sample=9, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", SPREAD.brokers)
 @pytest.mark.parametrize("placed", range(1, 8))
 def test_a_broker_dies_while_a_join_starts_or_runs(dead, placed):

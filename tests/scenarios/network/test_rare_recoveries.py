@@ -42,7 +42,7 @@ def test_a_name_reopens_elsewhere_after_the_output_of_its_last_process(shape):
     scene.finish(sink)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("moves", [False, True])
 def test_a_new_epoch_sees_the_new_rows_of_a_table(moves):
     shop = Shop(rejoining=True)
@@ -66,7 +66,7 @@ def test_a_new_epoch_sees_the_new_rows_of_a_table(moves):
     assert ("input_lost", "A", 1, 2) in told(sink)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("below", "is_ahead"), [(None, True), (Twice, True), (None, False)])
 def test_a_consumer_that_was_ahead_of_an_upgrade_is_told_when_it_returns(below, is_ahead):
     scene = Absence()
@@ -90,7 +90,7 @@ def test_a_consumer_that_was_ahead_of_an_upgrade_is_told_when_it_returns(below, 
     assert told(sink) == [("filter_changed", "A", 3, None)] * is_ahead
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_back", [False, True])
 def test_a_new_epoch_passes_a_recovered_log_even_if_that_is_away(is_back):
     scene = Scene(rejoining=True)
@@ -192,7 +192,7 @@ class Stopping(Count):
         raise ValueError
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("read", "blob", "blocks"), [("y", 0, True), ("x", 1 << 19, True), ("x", 0, False)]
 )

@@ -58,7 +58,7 @@ def test_a_filter_that_was_put_together_again_changes_at_its_suppliers() -> None
     scene.finish(sink)
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", range(0, 1200, 100))
 def test_what_it_did_not_want_is_not_offered_again_with_the_new_values(milliseconds: int) -> None:
     """Who feeds it is lost, and it with it, or they are not."""

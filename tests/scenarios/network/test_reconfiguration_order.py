@@ -28,7 +28,7 @@ def parent_of(scene, above):
     return "x" if above == "nothing" else scene.derive(Count, "atlanta")
 
 
-@pytest.mark.slow(sample=15)
+@pytest.mark.slow
 @pytest.mark.parametrize("causal", [False, True], ids=["by supplier", "causal"])
 @pytest.mark.parametrize("above", ["nothing", "filter", "relay and filter", "log"])
 @pytest.mark.parametrize(("batches", "blob"), [(3, 0), (24, MEGABYTE)], ids=["few", "backlog"])

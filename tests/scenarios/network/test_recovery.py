@@ -64,7 +64,7 @@ def test_the_status_tells_why_a_filter_is_elsewhere(scene: Scene) -> None:
 # --- one broker, one filter ---------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", MADE)
 @pytest.mark.parametrize("milliseconds", [0, 10, 40, 100, 400, 4000])
 def test_what_a_filter_makes_goes_on(filter: type[ab.FIFOFilter], milliseconds: int) -> None:
@@ -153,7 +153,7 @@ def test_where_nobody_takes_the_events_the_state_goes_on(scene: Scene) -> None:
 # --- chains -------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=15)
+@pytest.mark.slow
 @pytest.mark.parametrize("places", [("atlanta", "atlanta"), ("atlanta", "dallas")])
 @pytest.mark.parametrize(
     "dead", [("atlanta",), ("dallas",), ("atlanta", "dallas")], ids=lambda names: "+".join(names)
@@ -202,7 +202,7 @@ def test_who_came_late_gets_nothing_from_before(scene: Scene, place: str) -> Non
     assert sink.traces == ["2/3/1", "3/4/2", "4/5/3", "5/6/4"]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["dallas", "atlanta", "both"])
 def test_what_is_not_for_who_came_late_is_not_kept_for_it(scene: Scene, place: str) -> None:
     """Else it would be for ever, where nothing more comes of that supplier, and hold others up.
@@ -268,7 +268,7 @@ def test_what_is_derived_beside_a_filter_that_waits_for_a_place_begins_with_it(
 # --- suppliers ----------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", [0, 10, 40, 150, 1000, 5000])
 def test_what_a_supplier_that_has_left_published_is_not_lost(milliseconds: int) -> None:
     scene = Scene(milliseconds)
@@ -395,7 +395,7 @@ def test_the_directory_s_own_process_leaves_at_once(scene: Scene) -> None:
 # --- state --------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=12)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("one_way", [True, False])
 def test_a_broker_that_alone_has_lost_a_supplier_does_not_speak_for_it(

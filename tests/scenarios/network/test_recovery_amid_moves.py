@@ -50,7 +50,7 @@ class Moving:
             assert self.looks_on.of(source.name) == ["0", "1", "2", "3", "4", "5"]
 
 
-@pytest.mark.slow(sample=55)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "to", "dead"),
     [
@@ -68,7 +68,7 @@ def test_a_broker_dies_amid_a_move(at: str, to: str, dead: str, milliseconds: in
     moving.check(*moving.sources)
 
 
-@pytest.mark.slow(sample=55)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "to", "dead"),
     [
@@ -129,7 +129,7 @@ def test_a_move_from_the_suppliers_that_is_rolled_back_leaves_nothing_kept() -> 
     moving.check(*moving.sources)
 
 
-@pytest.mark.slow(sample=7)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", range(0, 60, 4))
 def test_a_filter_that_has_just_gone_on_elsewhere_moves(milliseconds: int) -> None:
     """What consumers have already is not made for them once more at the third place."""
@@ -179,7 +179,7 @@ def test_who_moves_a_filter_is_told_where_it_goes_on() -> None:
     )
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", range(0, 120, 8))
 def test_a_process_that_restarts_twice_joins(milliseconds: int) -> None:
     """The second one is gone before its wish to join is granted."""
@@ -273,7 +273,7 @@ def test_who_waits_for_a_filter_to_come_to_its_suppliers_hears_that_it_was_close
     scene.check_nothing_left()
 
 
-@pytest.mark.slow(sample=12)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", WHILE)
 def test_one_that_has_to_wait_before_it_goes_on_is_nowhere_until_then(milliseconds: int) -> None:
     """It is on its way to two suppliers, of which one dies, and with it the last other broker."""

@@ -73,7 +73,7 @@ def test_three_deaths_by_one_event_are_enough(scene: Scene) -> None:
     assert scene.host("hub").alive
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [1, 4])
 @pytest.mark.parametrize("last", [False, True])
 def test_those_beside_it_go_on(scene: Scene, others: int, last: bool) -> None:

@@ -46,7 +46,7 @@ def replica(scene: Scene, name: str) -> RegistrarReplica:
     return node.replica
 
 
-@pytest.mark.slow(sample=14)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", range(0, 700, 50))
 def test_a_move_goes_on_when_the_leader_dies(milliseconds: int) -> None:
     scene = replicated(milliseconds)
@@ -65,7 +65,7 @@ def test_a_move_goes_on_when_the_leader_dies(milliseconds: int) -> None:
     assert sink.traces == COUNTED
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_one_leader_after_the_other_dies_and_spare_brokers_take_over() -> None:
     scene = replicated(brokers=4)
     source = scene.supplier("east", "A")
@@ -124,7 +124,7 @@ def test_all_three_may_stand_still_together() -> None:
     assert scene.ask("hub", OpenChannel("x", None)).name == "x"
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [*permutations(("hub", "atlanta", "dallas"))], ids="-".join)
 def test_all_brokers_but_the_last_may_be_stopped(order: tuple[str, ...]) -> None:
     scene = replicated()
@@ -191,7 +191,7 @@ def test_a_death_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     assert caplog.text.count("process 'west' is lost") == 1
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_log_stays_short() -> None:
     scene = replicated()
     scene.subscribe("west", scene.derive(Count, at="atlanta"))
@@ -272,7 +272,7 @@ def test_what_a_client_says_in_vain(body: ToRegistrar | FromRegistrar) -> None:
     assert leader(scene) == "hub"
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_seeds() -> None:
     first = REPLICATED * AIMED
     for seed in range(first, first + share(12)):  # `.ci/nightly replicated` plays more

@@ -8,7 +8,7 @@ from activebroker.directory.recovery.relay_removal import IDLE_AFTER
 from activebroker.simulation.model.filters import Count
 
 
-@pytest.mark.slow(sample=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("dead", ["", "atlanta", "dallas", "denver"])
 def test_an_offload_is_undone_while_events_flow(dead: str, seed: int) -> None:

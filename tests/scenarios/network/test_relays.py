@@ -37,7 +37,7 @@ def traces(source: Source, *sinks: Sink) -> Iterator[list[str]]:
 # --- a relay is lost ----------------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", [0, 10, 40, 100, 400, 4000])
 def test_what_a_relay_passes_on_goes_on(milliseconds: int) -> None:
     """Before its death, when nobody knows of it, and after it; behind it is a filter."""
@@ -112,7 +112,7 @@ def test_what_went_to_the_supplier_s_consumers_before_comes_first(scene: Scene) 
     scene.finish(sink)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", [0, 30, 150, 3000])
 def test_a_relay_and_the_filters_behind_it_are_lost_at_once(milliseconds: int) -> None:
     scene = Scene(milliseconds)
@@ -133,7 +133,7 @@ def test_a_relay_and_the_filters_behind_it_are_lost_at_once(milliseconds: int) -
     assert [sink.traces for sink in sinks] == [COUNTED, numbers(6), numbers(6)]
 
 
-@pytest.mark.slow(sample=21)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", range(0, 240, 8))
 def test_a_relay_is_lost_amid_its_offload(milliseconds: int) -> None:
     scene = Scene(milliseconds)
@@ -172,7 +172,7 @@ def test_who_offloads_is_told_where_the_relay_goes_on() -> None:
 # --- its supplier has left ----------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", [0, 10, 40, 150, 1000, 5000])
 def test_what_a_supplier_that_has_left_gave_its_relay_is_not_lost(milliseconds: int) -> None:
     scene = Scene(milliseconds)
@@ -291,7 +291,7 @@ def test_newcomers_come_to_the_relay_that_took_all(scene: Scene) -> None:
     assert first.traces == second.traces == ["0"]
 
 
-@pytest.mark.slow(sample=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", [0, 20, 60, 2000])
 @pytest.mark.parametrize("filter_dies", [False, True])
 def test_who_comes_later_sees_none_of_what_had_holes_for_it(

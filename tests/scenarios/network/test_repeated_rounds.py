@@ -140,7 +140,7 @@ class Job:
             assert self.got(name) == self.expected(name)
 
 
-@pytest.mark.slow(ci=7)
+@pytest.mark.slow
 @kinds
 @pytest.mark.parametrize("doubled", [False, True])
 @pytest.mark.parametrize("others", [(), (GROUP,), (GROUP, MERGER)], ids="+".join)
@@ -151,7 +151,7 @@ def test_nothing_is_lost_or_repeated_when_the_partitioner_dies(kind, doubled, ot
     job.check()
 
 
-@pytest.mark.slow(sample=12)
+@pytest.mark.slow
 @kinds
 @pytest.mark.parametrize("moves", [False, True])
 def test_a_supplier_that_dies_with_the_partitioner_costs_only_its_last_events(kind, moves):
@@ -171,7 +171,7 @@ def test_a_supplier_that_dies_with_the_partitioner_costs_only_its_last_events(ki
         assert got and got == expected[: len(got)]
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.1, 0.3, 0.5, 0.9])
 def test_rounds_are_repeated_under_a_wider_predicate(delay):
     """The parent selects the events anew, while a change has its sources send more."""
@@ -186,7 +186,7 @@ def test_rounds_are_repeated_under_a_wider_predicate(delay):
     assert always == job.expected("B")
 
 
-@pytest.mark.slow(ci=6)
+@pytest.mark.slow
 @kinds
 def test_the_directory_forgets_cuts_that_a_checkpoint_covers(kind):
     job = Job(kind, 6)

@@ -11,7 +11,7 @@ from activebroker.protocol.requests import Reconfigure, Subscribe
 from activebroker.simulation.model.filters import ITEM, Above, All, Count, Item, Twice, envelope_of
 from activebroker.simulation.world.spools import Spooled
 
-pytestmark = pytest.mark.slow(sample=6, ci=2)
+pytestmark = pytest.mark.slow
 
 
 class Site(Scene):

@@ -43,6 +43,8 @@ from activebroker.simulation.model.filters import (
 )
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 EU = "startswith(trace, 'eu')"
 MIXED = [("eu", 0), ("us", 0), ("us", 2), ("eu", 3), ("us", 3), ("eu", 1), ("us", 1)] * 4
 
@@ -195,7 +197,7 @@ def push_nothing(monkeypatch):
         monkeypatch.setattr(target, lambda interest, *_: interest)
 
 
-@pytest.mark.slow(ci=24)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_members_get_the_rows_that_their_rights_allow_and_no_byte_of_others(seed, monkeypatch):
     if seed % 3 == 2:
@@ -251,7 +253,7 @@ def test_an_allowed_slice_has_no_bytes_of_its_neighbours(at):
     assert not scene.leaks
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["where", "own filter", "other's filter"])
 def test_narrow_subscribers_of_a_member_take_no_short_cut(how, monkeypatch):
     push_nothing(monkeypatch)

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from scene_for_tests import FOUND_LOST, Scene
 
 from activebroker.protocol.frame import decode
@@ -10,6 +11,8 @@ from activebroker.protocol.requests import Leave
 from activebroker.protocol.specs import Member
 from activebroker.simulation.model.filters import Count
 from activebroker.simulation.world.host import Host
+
+pytestmark = pytest.mark.fast
 
 BROKERS = {"hub", "atlanta", "dallas"}
 

@@ -61,7 +61,7 @@ def counted(scene, monkeypatch):
     return counts
 
 
-@pytest.mark.parametrize("groups", [4, pytest.param(100, marks=pytest.mark.slow(ci=True))])
+@pytest.mark.parametrize("groups", [4, pytest.param(100, marks=pytest.mark.slow)])
 def test_a_round_is_one_message_each_way_and_one_run_of_the_merger(groups, monkeypatch):
     scene, source, sink = warmed(groups)
     counts = counted(scene, monkeypatch)

@@ -25,6 +25,8 @@ from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED, ROUTED
 
+pytestmark = pytest.mark.fast
+
 BROKERS = [f"b{n}" for n in range(1, 12)]  # and the hub
 CLIENTS = [f"c{n}" for n in range(12)]
 each_policy = pytest.mark.parametrize("policy", [*ROUTED.values(), *VARIANTS])
@@ -46,7 +48,7 @@ def passed(scene: Scene, sink: Sink) -> tuple[str, ...]:
     return () if relay is None else tuple(each.at for each in relay.lineage)
 
 
-@pytest.mark.slow(sample=21)
+@pytest.mark.slow
 @each_policy
 @pytest.mark.parametrize("early", [0, 5, 11])
 def test_events_take_the_paths_of_the_routers(policy: str, early: int) -> None:
@@ -108,7 +110,7 @@ def test_a_process_is_the_client_of_a_broker_of_its_zone() -> None:
     assert len({homes[each] for each in CLIENTS}) == 12
 
 
-@pytest.mark.slow(ci=11)
+@pytest.mark.slow
 @each_policy
 def test_brokers_on_the_way_die_one_by_one(policy: str) -> None:
     scene = twelve(policy)
@@ -128,7 +130,7 @@ def test_brokers_on_the_way_die_one_by_one(policy: str) -> None:
     assert [each.traces for each in sinks] == [[*map(str, range(8))]] * 11
 
 
-@pytest.mark.slow(sample=14)
+@pytest.mark.slow
 @each_policy
 @pytest.mark.parametrize("client", ["c0", "c1"], ids=["supplier", "consumer"])
 def test_a_client_changes_its_router_while_events_flow(policy: str, client: str) -> None:
@@ -302,7 +304,7 @@ def test_a_fabric_without_routed_channels_has_no_routers(monkeypatch: pytest.Mon
     scene.finish(sink)
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ROUTED)
 def test_seeds(kind: int) -> None:
     for seed in range(kind * AIMED, kind * AIMED + share(10)):  # `.ci/nightly routed` plays more

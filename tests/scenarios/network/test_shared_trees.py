@@ -16,6 +16,8 @@ from activebroker.simulation.run import run
 from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED
 
+pytestmark = pytest.mark.fast
+
 BROKERS = [f"b{n}" for n in range(4)]
 PUMPS, READERS = [f"p{n}" for n in range(5)], [f"r{n}" for n in range(6)]
 
@@ -30,7 +32,7 @@ def fleet(early: int = 3):
     return scene, sources, sinks
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("early", [3, 0, 6])
 def test_flows_grow_with_suppliers_plus_subscriptions(early):
     scene, sources, sinks = fleet(early)
@@ -46,7 +48,7 @@ def test_flows_grow_with_suppliers_plus_subscriptions(early):
     assert all(sink.of(each) == ["0", "1"] for sink in sinks for each in PUMPS)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_each_event_arrives_once_while_the_root_of_the_tree_dies_twice():
     scene, sources, sinks = fleet()
     for _ in range(2):
@@ -85,7 +87,7 @@ def test_a_subscription_that_outlasts_its_fan_out_is_told_what_it_has_missed():
     assert [(each.supplier, each.first, each.last) for each in sink.intake.gaps] == [("A", 1, 1)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_seeds():
     for seed in range(6 * AIMED, 6 * AIMED + share(10)):
         scenario = draw(seed)

@@ -102,6 +102,7 @@ def test_no_output_waits_without_a_data_directory():
         assert round_trip(scene, shop, sink) < PROMPTLY
 
 
+@pytest.mark.fast
 def test_an_acknowledged_flush_commits_at_once():
     scene, shop, sink = started()
     trickle(scene, shop, 1)
@@ -120,7 +121,7 @@ def test_a_loop_that_awaits_each_result_soon_stops_waiting():
 
 
 @pytest.mark.parametrize("seconds", [1.0, 1.05, 1.1])
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 def test_output_that_waits_survives_its_broker(seconds):
     scene, shop, sink = started()
     trickle(scene, shop, seconds)

@@ -83,7 +83,7 @@ def play(fleet):
 
 
 @pytest.mark.parametrize("seed", range(12))
-@pytest.mark.slow(sample=6, ci=2)
+@pytest.mark.slow
 def test_results_equal_plain_python_through_kills_and_lost_messages(fleet_of, seed):
     play(fleet_of(seed))
 

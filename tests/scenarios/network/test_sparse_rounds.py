@@ -110,7 +110,7 @@ def test_only_the_groups_with_events_run(groups, monkeypatch):
     assert len(runs) == 3 + groups
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_first_rounds_of_a_backlog_grow_before_each_group_has_had_events():
     job = Job(Counts, 24)
     job.source.publish(*range(300))
@@ -118,7 +118,7 @@ def test_the_first_rounds_of_a_backlog_grow_before_each_group_has_had_events():
     assert sum(len(batch) == 1 for batch in job.sink.intake.batches) < 12
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["supplier", "channel", "next stream"])
 def test_an_end_hook_that_an_upgrade_adds_has_the_order_and_headers_of_one_broker(end):
     job = Job(Counts)
@@ -135,7 +135,7 @@ def test_an_end_hook_that_an_upgrade_adds_has_the_order_and_headers_of_one_broke
     assert got == expected and got[-1][2].trace == "/end"
 
 
-@pytest.mark.slow(ci=12)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_moves_and_recoveries_change_nothing(seed):
     ordered = seed % 5 < 4
@@ -157,7 +157,7 @@ def test_moves_and_recoveries_change_nothing(seed):
     assert got == expected if ordered else sorted(got, key=str) == sorted(expected, key=str)
 
 
-@pytest.mark.slow(ci=12)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_the_output_of_a_lost_supplier_has_no_hole_and_its_next_stream_follows(seed):
     job = Job((Totals, Rows)[seed % 2], seed=seed)
@@ -177,7 +177,7 @@ def test_the_output_of_a_lost_supplier_has_no_hole_and_its_next_stream_follows(s
     assert seqs == [*range(len(seqs) - new), *range(new)]
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("by_timer", [True, False])
 @pytest.mark.parametrize("broker", ["dallas", "atlanta", "miami"])
 def test_no_round_after_a_repair_is_dropped(broker, by_timer, monkeypatch):

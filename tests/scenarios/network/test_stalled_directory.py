@@ -11,6 +11,8 @@ from activebroker.node.registrar.replica import COMPACT
 from activebroker.protocol.requests import ClaimName
 from activebroker.simulation.model.filters import Count
 
+pytestmark = pytest.mark.fast
+
 KINDS = pytest.mark.parametrize("replicated", [False, True])
 
 
@@ -146,7 +148,7 @@ def test_no_filter_is_blamed_for_a_broker_that_has_given_up(rejoins: bool) -> No
     assert sink.traces == COUNTED
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("blob", "every"), [(200_000, 0.02), (0, 0.004)], ids=["large", "many"])
 def test_a_busy_directory_returns_to_three_copies(blob: int, every: float) -> None:
     """All events of a causal channel pass through the log, which does not wait for a new copy."""

@@ -32,7 +32,7 @@ def disturb(scene, how):
         scene.net.crash("dallas")
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("how", ["crash", "leave", "move"])
 def test_events_and_dead_letters_come_once_when_readers_restart(how, seed):
@@ -57,7 +57,7 @@ def test_events_and_dead_letters_come_once_when_readers_restart(how, seed):
     scene.finish(early, late)
 
 
-@pytest.mark.slow(ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 7, 8])
 @pytest.mark.parametrize("records", [40, 400], ids=["it commits", "it has no time to commit"])
 @pytest.mark.parametrize("readers", [("atlanta", "dallas"), ("dallas",)], ids=["divided", "whole"])
@@ -83,13 +83,13 @@ def play(links, steps, faults=(), **options):
     return run(Scenario(0, setting, tuple(steps), tuple(faults), job), record=False)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_new_filter_with_state_below_such_a_step_at_a_device_runs_at_one_place():
     links = UPPER, Link("count", at_supplier=True)
     assert not play(links, [Step(0.0, "publish", choice=3, times=3)], **DEVICE).violations
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_restarted_device_does_not_wait_for_output_that_a_subscription_has_had():
     steps = [Step(1.0, "publish", choice=5, times=15, over=0.01), Step(17.0, "publish", choice=5)]
     faults = [Fault(1.7, "crash", 3, seconds=14.0, again=True)]
@@ -126,7 +126,7 @@ def test_a_subscription_that_rejoins_does_not_get_again_what_readers_repeat():
     assert records_in(intake.batches) == [each for each in scene.due() if each[1] >= 4]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_after_a_restart_the_readers_wait_for_the_subscriptions_of_such_a_step():
     steps = [Step(at, "publish", choice=3, times=6) for at in (0.5, 2.0)]
     faults = [Fault(1.5, "outage", seconds=0.5, both=True, again=False)]
@@ -242,7 +242,7 @@ def test_a_step_whose_readers_keep_dying_runs_with_checkpoints_for_a_while():
     assert not sink.intake.gaps
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_change_does_not_miss_the_letters_that_a_lost_reader_has_replayed():
     scene = Divided()
     scene.add_source("atlanta", "dallas")

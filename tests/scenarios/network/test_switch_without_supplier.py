@@ -23,7 +23,7 @@ def switched_without_supplier(scene: Scene) -> Sink:
     return scene.switch(sink, counted)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("below", [False, True], ids=["its own filter", "a filter above"])
 @pytest.mark.parametrize("then", ["nothing", "a move", "a recovery", "another switch"])
 def test_an_end_hook_repeats_nothing_that_came_before_the_switch(then: str, below: bool) -> None:

@@ -183,7 +183,7 @@ def play(seed, route, **options):
         scene.check(sink, begins)
 
 
-@pytest.mark.slow(ci=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(48))
 def test_no_wanted_event_is_dropped(seed, monkeypatch):
     if seed % 3 == 0:
@@ -193,7 +193,7 @@ def test_no_wanted_event_is_dropped(seed, monkeypatch):
     play(seed, ROUTES[seed % 4])
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_no_wanted_event_is_dropped_by_a_table_with_runs(seed):
     play(seed, ROUTES[seed % 4], block=100)

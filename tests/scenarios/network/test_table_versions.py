@@ -124,7 +124,7 @@ class Shop(Scene):
         super().check_nothing_left()
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "atlanta", "consumer", "groups"])
 def test_events_see_the_rows_from_before_their_first_and_from_before_a_sync(at):
     shop = Shop()
@@ -144,7 +144,7 @@ def test_events_see_the_rows_from_before_their_first_and_from_before_a_sync(at):
 FAULTS = ["reader", "counted", "groups", "both", "moving", "from supplier", "keeper moves"]
 
 
-@pytest.mark.slow(sample=35)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("seed", range(6))
 def test_a_recovered_reader_finds_the_same_rows_again(fault, seed, monkeypatch):
@@ -173,7 +173,7 @@ def test_a_recovered_reader_finds_the_same_rows_again(fault, seed, monkeypatch):
     shop.finish(sink)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["direct", "log", "filter", "closed supplier", "lost keeper"])
 def test_a_reader_waits_for_rows_that_are_on_their_way(way):
     shop = Shop()
@@ -198,7 +198,7 @@ def test_a_reader_waits_for_rows_that_are_on_their_way(way):
     assert found(sink) == [2]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["supplier", "sync", "nothing"])
 def test_a_table_without_a_supplier_does_not_count_as_empty_at_once(then, caplog):
     shop = Shop()

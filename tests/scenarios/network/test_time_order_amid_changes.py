@@ -40,7 +40,7 @@ def publish(source, *rows, blob=0):
     source.published += len(rows)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("hop", ["filter", "relay"])
 def test_a_new_watermark_lacks_no_event_that_was_thinned_for_another(hop):
     """Wherever the filter begins, each event of group 1 but its first is late."""
@@ -67,7 +67,7 @@ def test_a_new_watermark_lacks_no_event_that_was_thinned_for_another(hop):
     assert len(sink.traces) <= 1
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", [1, 2])
 def test_events_that_count_for_neither_version_on_key_groups_are_reported(wanted):
     scene, spec = Scene(), FilterSpec.of(Chosen)
@@ -87,7 +87,7 @@ def test_events_that_count_for_neither_version_on_key_groups_are_reported(wanted
     assert change.error is None and told == missing and bool(told) == (wanted == 2)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_watermark_lacks_no_event_that_a_recovered_hop_is_sent_again():
     """The window begins within a batch, and all its events but the first are late."""
     scene = Scene(brokers=("atlanta", "dallas", "miami"))

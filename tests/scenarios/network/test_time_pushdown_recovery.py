@@ -25,7 +25,7 @@ def above():
     return pack(spec, ITEM, analyse(spec, ITEM), key=KEY)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_same_events_are_late_after_a_crash(seed):
     rng, scene = random.Random(seed), Scene(seed, brokers=PLACES)

@@ -10,6 +10,8 @@ from activebroker.protocol.requests import Distribute
 from activebroker.simulation.jobs.programs import succeeded
 from activebroker.simulation.model.filters import Count
 
+pytestmark = pytest.mark.fast
+
 
 def shape(scene: Scene) -> list[tuple[str, str, list[str]]]:
     """Each relay with its feeder and the nodes that it serves."""
@@ -30,7 +32,7 @@ def chain(scene: Scene) -> tuple[Source, Sink, Sink]:
     return source, near, far
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("milliseconds", [0, 30, 2000])
 @pytest.mark.parametrize("dead", [("atlanta",), ("dallas",), ("dallas", "atlanta")])
 def test_a_chain_outlives_its_brokers(dead: tuple[str, ...], milliseconds: int) -> None:
@@ -47,7 +49,7 @@ def test_a_chain_outlives_its_brokers(dead: tuple[str, ...], milliseconds: int) 
     assert near.traces == far.traces == ["0", "1", "2", "3", "4"]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("deaths", [1, 2])
 @pytest.mark.parametrize("below", [False, True])
 def test_a_recovered_relay_knows_where_its_stream_began(below: bool, deaths: int) -> None:
@@ -65,7 +67,7 @@ def test_a_recovered_relay_knows_where_its_stream_began(below: bool, deaths: int
     assert inlet.starts.since["A"][1] <= 2 * below
 
 
-@pytest.mark.slow(sample=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("dies", [True, False])
 @pytest.mark.parametrize("is_fed", [True, False])
 @pytest.mark.parametrize(("feeder", "relay"), [("east", "atlanta"), ("atlanta", "dallas")])

@@ -115,7 +115,7 @@ def expected(shape, events):
     return [[*events]] * times if shape == "diamond" else [sorted([*events] * times)]
 
 
-@pytest.mark.slow(sample=5, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [0, 2])
 @pytest.mark.parametrize("returns", ["before", "during", "after"])
 @pytest.mark.parametrize("shape", SHAPES)

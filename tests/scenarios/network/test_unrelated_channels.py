@@ -114,7 +114,7 @@ def test_a_join_ties_its_parents_into_one_family():
     assert scope_of(graph, ["other"]) == {"other"}
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_deadly_filter_takes_no_other_family_into_quarantine(seed):
     scene = Scene(seed, brokers=("atlanta", "dallas", "houston", "miami"))
@@ -128,7 +128,7 @@ def test_a_deadly_filter_takes_no_other_family_into_quarantine(seed):
     assert not any(scene.derived(sink.channel).closed for _, sink in jobs)
 
 
-@pytest.mark.slow(sample=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_several_families_move_at_once_while_a_broker_restarts(seed):
     brokers, chance = ("atlanta", "dallas", "houston"), Random(seed)

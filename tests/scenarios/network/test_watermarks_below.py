@@ -34,7 +34,7 @@ def chain(scene, steps, spread=()):
     return scene.subscribe("west", parent).intake.batches
 
 
-@pytest.mark.slow(ci=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(120))
 def test_the_last_complete_window_comes_after_a_move_and_a_crash(seed):
     scene, draw = Scene(seed, brokers=BROKERS), random.Random(seed)

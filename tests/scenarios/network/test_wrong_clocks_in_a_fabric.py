@@ -54,7 +54,7 @@ def begin(form, **options):
     return scene, good, bad, batches
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["plain", "key groups", "partial"])
 @pytest.mark.parametrize("first", [0, 6])
 @pytest.mark.parametrize("error", [YEAR, -NOW, -5 * YEAR])
@@ -71,7 +71,7 @@ def test_the_healthy_windows_continue_and_the_status_names_the_culprit(error, fi
     assert "Supplier 'bad' has sent times" in caplog.text and "'good'" not in caplog.text
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [YEAR, -NOW])
 def test_a_wrong_clock_does_not_keep_the_others_from_being_idle(error):
     scene, good, bad, batches = begin("plain", idle_timeout=5)
@@ -83,7 +83,7 @@ def test_a_wrong_clock_does_not_keep_the_others_from_being_idle(error):
     assert starts(batches) == list(range(0, 20, 2))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_clock_is_judged_though_no_further_event_comes():
     scene, good, bad, batches = begin("plain")
     publish(bad, 2, 20)
@@ -93,7 +93,7 @@ def test_a_clock_is_judged_though_no_further_event_comes():
     assert starts(batches) == [0, 2]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_corrected_clock_ends_the_silence_from_which_time_follows_the_wall_clock():
     scene, good, bad, batches = begin("plain", idle_timeout=5)
     publish(good, 2, NOW)
@@ -107,7 +107,7 @@ def test_a_corrected_clock_ends_the_silence_from_which_time_follows_the_wall_clo
     assert [e.size for batch in batches for e in batch.contents() if e.group == 1] == [2, 1]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("form", "lateness"), [("plain", 0), ("partial", 0), ("partial", 8)])
 def test_a_lone_clock_that_is_ahead_makes_no_later_supplier_late(form, lateness):
     """With a lateness, the first pane comes long after the first watermark."""
@@ -126,7 +126,7 @@ def test_a_lone_clock_that_is_ahead_makes_no_later_supplier_late(form, lateness)
     assert starts(batches) == list(range(10, 28 - lateness, 2))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_wrong_time_is_named_if_only_the_last_pane_shows_it(caplog):
     """The watermark of the wrong time is replaced by that of the next batch before it is sent."""
     scene, good, bad, batches = begin("partial", lateness=2)

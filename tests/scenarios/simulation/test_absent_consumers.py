@@ -47,7 +47,7 @@ def consumer_returns(seed):
     return Scenario(seed, options, tuple(sorted(steps, key=lambda step: step.at)), faults)
 
 
-@pytest.mark.slow(sample=30)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_each_event_arrives_once_or_is_reported(seed):
     outcome = run(consumer_returns(seed), record=False)
@@ -55,7 +55,7 @@ def test_each_event_arrives_once_or_is_reported(seed):
     assert outcome.counts["hosts back"]
 
 
-@pytest.mark.slow(sample=10)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(108, 128))
 def test_also_if_the_fabric_restarts_meanwhile(seed):
     plain = consumer_returns(seed)

@@ -55,7 +55,7 @@ def _(original):
     return acknowledgements
 
 
-@pytest.mark.slow(sample=40)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
 def test_nobody_starves_and_each_batch_comes_once(seed):
     assert run(draw(seed), record=False).violations == ()

@@ -6,7 +6,7 @@ from activebroker.directory.streams import gaps
 from activebroker.simulation import run as runner
 from activebroker.simulation.model.scenario import Fault, Options, Scenario, Step
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 SOURCE, SINK = range(2)
 CONSUMER, BROKER = 0, 2  # as the other end of a cut at the supplier
 BEGIN = (

@@ -44,19 +44,19 @@ def drawn(number, *features):
     return scenario_of(number, features, list(Feature)) if features else scenario_of(FIRST + number)
 
 
-@pytest.mark.slow(ci=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(40))
 def test_each_subscriber_gets_its_events(number):
     assert run(drawn(number), record=False).violations == ()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_crowds_share_streams_and_fold_filters():
     counts = (run(drawn(number), record=False).counts for number in range(9))
     assert any(each["shared deliveries"] and each["inputs with used folds"] for each in counts)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_one_job_meets_all_features_of_crowds():
     features = {F.SHARED_STREAM, F.WHERE, F.FOLDED, F.UNDECIDED, F.LAGGING}
     assert any(run(drawn(n, *features), record=False).met >= features for n in range(30))
@@ -94,7 +94,7 @@ def watch_folds(monkeypatch):
     return uses
 
 
-@pytest.mark.slow(sample=20)
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(20))
 def test_nothing_uses_a_stage_while_it_is_folded(number, monkeypatch):
     uses = watch_folds(monkeypatch)
@@ -108,7 +108,7 @@ def test_a_filter_that_is_not_unfolded_is_noticed(monkeypatch):
     assert any(run(drawn(number), record=False) and uses for number in range(20))
 
 
-@pytest.mark.slow(sample=17)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name):
     first, *features = FOUND[name]

@@ -79,7 +79,7 @@ def test_seeds_are_clean_and_meet_all_that_is_drawn():
     assert not [each for each in met if not counts[each]]
 
 
-@pytest.mark.slow(ci=11)
+@pytest.mark.slow
 @pytest.mark.parametrize("each", kept("durable_regressions.jsonl"), ids=named)
 def test_a_scenario_that_once_found_a_fault(each):
     check(each.scenario)

@@ -24,12 +24,12 @@ def cut_short(monkeypatch, *faults):
     return run(Scenario(0, Options(), tuple(steps), faults, job=job), record=False).violations
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_no_result_is_due_for_the_backlog_of_a_small_device(monkeypatch):
     assert not cut_short(monkeypatch, Fault(0.0, "unplug", seconds=100.0))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_results_are_due_for_what_a_port_has_received(monkeypatch):
     def loses_events(receiver, upload, *others, answer=Receiver.answer):
         if upload.events:

@@ -107,7 +107,7 @@ def test_what_a_subscription_may_end_with(
     assert explains(world, consumer, error) is explained
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_mix_is_that_of_the_docs() -> None:
     def share(kinds: list[bool]) -> float:
         return sum(kinds) / len(kinds)

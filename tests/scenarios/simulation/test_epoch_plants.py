@@ -26,7 +26,7 @@ def _(original):
     )
 
 
-@pytest.mark.slow(sample=12, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name, seed):

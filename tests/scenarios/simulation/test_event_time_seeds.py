@@ -111,7 +111,7 @@ def test_rare_scenarios_with_key_groups_and_overdue_moves_are_clean(seed):
     assert run(draw(FIRST + seed), record=False).violations == ()
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [16, 76, 80, 181])
 def test_partial_aggregation_is_drawn_and_clean(seed):
     scenario = draw(FIRST + seed)

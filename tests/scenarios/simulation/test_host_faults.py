@@ -192,7 +192,7 @@ def test_crashes_come_early_amid_all_and_late() -> None:
     assert 0.1 < sum(late) / len(late) < 0.9
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_faults_aim_at_every_state_that_lasts() -> None:
     aims = {fault.when for each in drawn() for fault in each.faults if fault.when}
     assert aims == {*AIMS, *(when for _, when in HOLDS.values())}

@@ -197,7 +197,7 @@ def test_a_job_finds_a_planted_fault(name):
     assert search(name) is not None
 
 
-@pytest.mark.slow(sample=5, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(share(30)))
 def test_a_job_is_clean(seed):
     check(draw_job(seed))
@@ -232,7 +232,7 @@ def test_only_what_has_taken_effect_has_met(place, met):
     assert run(scenario, record=False).met == met
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("do", ["upgrade", "reconfigure"])
 def test_the_fields_that_are_sent_change(do):
     steps = Step(0.0, "publish", choice=5, times=3, over=1.0), Step(0.2, do)
@@ -262,7 +262,7 @@ def test_the_checker_finds_what_clones_lose_or_repeat(monkeypatch, plant):
 EVENTS = Step(0.0, "publish", choice=3, times=20, over=1.0)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["count", "table", "arrival"])
 def test_the_checker_finds_the_effect_of_a_failed_event(kind):
     job = Job((Link(kind, fails=True, spoils=True),))
@@ -272,14 +272,14 @@ def test_the_checker_finds_the_effect_of_a_failed_event(kind):
         )
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_checker_finds_acknowledged_events_that_die_in_open_panes():
     job, faults = Job((Link("window", partial=True),), 2), (Fault(0.9, "crash", 2, seconds=0.5),)
     scenario = Scenario(0, Options(sources=2, brokers=1, noticed=0.05), (EVENTS,), faults, job)
     assert found_near(scenario, PLANTS["a flush does not wait for open panes"], 10) == "missing"
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_checker_finds_a_key_that_is_split_by_supplier(monkeypatch):
     scenario = Scenario(0, steps=(EVENTS,), job=Job((Link("arrival", by_default=True),), 2))
     check(scenario)
@@ -308,7 +308,7 @@ def test_time_does_not_wait_for_replayed_dead_letters(kind):
     assert outcome.history[-1].at < 10.0
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["window", "arrival", "aligned", "keyed"])
 def test_a_partitioner_that_dies_with_its_source_awaits_the_events_of_its_rounds(kind):
     steps = (Step(0.0, "publish", choice=5, times=6, over=0.1),)

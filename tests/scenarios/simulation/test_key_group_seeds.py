@@ -57,7 +57,7 @@ FOUND = {
 }
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_in_key_groups_is_found(name):
     assert found_near(draw(FIRST + FOUND[name]), PLANTS[name])

@@ -51,7 +51,7 @@ def _(original):
     return lambda self, now, urgent: original(self, now, urgent) if urgent else None
 
 
-@pytest.mark.slow(sample=40)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
 def test_each_event_comes_or_is_a_dead_letter_once(seed):
     assert run(draw(seed), record=False).violations == ()
@@ -70,7 +70,7 @@ def test_letters_that_a_recovery_does_not_roll_back_are_found(seed):
     assert kind is not None and kind.startswith("letters")
 
 
-@pytest.mark.table
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_fault_is_found(name):
     kinds = (found(draw(seed), PLANTS[name]) for seed in range(FIRST, FIRST + 1000))

@@ -18,6 +18,8 @@ from activebroker.simulation.model.scenario import Fault, Options, Scenario, Ste
 from activebroker.simulation.run import run
 from activebroker.simulation.world.world import World
 
+pytestmark = pytest.mark.fast
+
 EVENTS = (Step(0.0, "publish", choice=2, times=6, over=0.6),)
 PLANTS, PARKED = Plants(), "a parked filter looks again only when the members change"
 
@@ -35,7 +37,7 @@ def among_three(data, do, place):
     return Scenario(0, options, EVENTS, job=job)
 
 
-@pytest.mark.slow(sample=18, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("place", range(3))
 @pytest.mark.parametrize("do", ["crash", "isolate", "pause"])
 @pytest.mark.parametrize("data", [3, 0])
@@ -58,7 +60,7 @@ def test_a_program_claims_its_name_at_another_broker_if_the_first_stays_away(do)
     assert world.hosts["east"].joined
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_filter_that_stays_parked_is_found_only_if_its_broker_stays_away():
     scenario = among_three(3, "crash", 0)
     assert found(scenario, PLANTS[PARKED]) == "stuck"
@@ -67,14 +69,14 @@ def test_a_filter_that_stays_parked_is_found_only_if_its_broker_stays_away():
         check(replace(scenario, faults=faults, job=job))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_drawn_job_finds_a_filter_that_stays_parked():
     features = Feature.THREE_BROKERS, Feature.DATA, Feature.MAP, Feature.SINK
     jobs = (draw_job(seed, features, list(Feature)) for seed in range(30))
     assert any(found(each, PLANTS[PARKED]) for each in jobs)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_failover_that_takes_too_long_is_found(monkeypatch):
     monkeypatch.setattr(scheduler, "LOOK_UP", liveness.BOUND + 5.0)
     (violation,) = run(among_three(0, "crash", 0), record=False).violations
@@ -90,7 +92,7 @@ def test_a_failure_excuses_only_the_stop_of_its_channel_and_of_those_that_it_fee
     assert list(filter(allowance.may_have_stopped, names)) == ["y.a", "j", "j/1"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("groups", [0, 2])
 def test_a_program_restores_its_filter_though_its_broker_is_not_back_after_a_restart(groups):
     options = Options(brokers=1, rejoining=True, restarts=True)
@@ -98,7 +100,7 @@ def test_a_program_restores_its_filter_though_its_broker_is_not_back_after_a_res
     check(Scenario(0, options, EVENTS, (Fault(0.3, "outage", seconds=0.5),), job))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_program_restores_a_filter_of_spools_before_any_device_is_back():
     options = Options(brokers=1, rejoining=True, restarts=True, spools=("east",))
     faults = Fault(2.0, "outage", seconds=0.5), Fault(2.0, "crash", 2, seconds=40.0)
@@ -106,7 +108,7 @@ def test_a_program_restores_a_filter_of_spools_before_any_device_is_back():
     check(Scenario(0, options, steps, faults, job))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("cut_at", [0.45, 0.51, 0.52, 0.53])
 def test_a_watermark_passes_a_supplier_that_is_cut_off_while_it_closes(cut_at):
     """The request is lost, or the end, or only its acknowledgement."""

@@ -16,7 +16,7 @@ from activebroker.simulation.scenarios.generator import draw
 from activebroker.simulation.scenarios.rare_kinds import AIMED
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("replicated", [False, True], ids=["one copy", "replicated"])
 @pytest.mark.parametrize("killed", [False, True], ids=["stopped", "killed"])
 def test_subscribers_of_a_channel_and_of_its_log_miss_nothing(replicated, killed):

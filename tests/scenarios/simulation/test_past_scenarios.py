@@ -63,7 +63,7 @@ FOUND = {
 }
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_seeds_are_clean():
     tally = run_seeds(range(FIRST, FIRST + share(50)))
     assert not tally.failures

@@ -32,7 +32,7 @@ def test_they_are_lost_and_come_back() -> None:
     assert counts["events seen"] > 100
 
 
-@pytest.mark.slow(ci=53)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 1000, 10))
 def test_what_a_supplier_publishes_again_is_whole_for_each_subscriber(first: int) -> None:
     for seed in range(first, first + 10):

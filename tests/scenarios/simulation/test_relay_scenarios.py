@@ -6,7 +6,7 @@ from relays_for_tests import relay_dies, slow
 from activebroker.simulation.run import run
 
 
-@pytest.mark.slow(sample=60)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3000, 3060))
 def test_relays_that_die_cost_no_event(seed: int) -> None:
     assert not run(relay_dies(seed), record=False).violations

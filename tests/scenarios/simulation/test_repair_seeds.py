@@ -24,12 +24,12 @@ def repaired_runs():
             yield outcome
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_repaired_job_is_right():
     assert not next(repaired_runs()).violations
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_place_that_is_given_up_in_silence_is_found(monkeypatch):
     revive = StoppedUpgrades.revive
 

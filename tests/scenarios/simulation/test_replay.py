@@ -24,7 +24,7 @@ for seed in {ELSEWHERE}:
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_seed_gives_the_same_scenario_and_the_same_run() -> None:
     for seed in SEEDS:
         first, second = run(draw(seed)), run(draw(seed))

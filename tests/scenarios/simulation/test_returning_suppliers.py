@@ -34,7 +34,7 @@ def _(original):
     return lambda self, outlet, notice: None
 
 
-@pytest.mark.slow(sample=40)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 40))
 def test_filters_continue_with_their_state(seed):
     assert run(draw(seed), record=False).violations == ()

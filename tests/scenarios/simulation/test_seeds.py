@@ -32,13 +32,13 @@ def check(scenario: Scenario) -> None:
     assert not outcome.violations, f"seed {scenario.seed}: " + "\n".join(outcome.violations)
 
 
-@pytest.mark.slow(sample=48, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("each", REGRESSIONS, ids=named)
 def test_a_scenario_that_once_found_a_fault(each: Kept) -> None:
     check(each.scenario)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
 def test_seeds(first: int) -> None:
     known = {each.scenario.seed for each in OPEN}
@@ -57,7 +57,7 @@ def test_seeds_where_filters_take_little_at_a_time(monkeypatch: pytest.MonkeyPat
             check(draw(seed))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_leader_that_dies_comes_back_where_brokers_have_a_supervisor() -> None:
     """The checker counts on it: no filter may end there for want of a place."""
     scenario = draw(9_000_300_452)
@@ -65,7 +65,7 @@ def test_a_leader_that_dies_comes_back_where_brokers_have_a_supervisor() -> None
     check(scenario)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.xfail(reason="not mended yet; then it belongs to regressions.jsonl", strict=True)
 @pytest.mark.parametrize("each", OPEN, ids=named)
 def test_a_scenario_whose_fault_is_open(each: Kept) -> None:

@@ -123,7 +123,7 @@ FOUND = {
 }
 
 
-@pytest.mark.slow(ci=10)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_a_seed_with_groups_is_clean(seed):
     outcome = run(draw(FIRST + seed), record=False)
@@ -131,14 +131,14 @@ def test_a_seed_with_groups_is_clean(seed):
     assert outcome.counts["members joined"] > 0
 
 
-@pytest.mark.slow(sample=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_planted_into_groups_is_found(name):
     scenario, kind = FOUND[name]
     assert found(scenario, PLANTS[name]) == kind
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_another_member_gets_the_events_that_could_not_be_delivered():
     script = (Step(0.43, "join group"),), (Fault(0.94, "fail", 0, 16),), Job((Link("log"),))
     outcome = run(Scenario(820000106, Options(brokers=1, sources=1, sinks=1), *script))

@@ -10,10 +10,12 @@ from test_seeds import kept, named
 import activebroker
 from activebroker.simulation.model.scenario import Scenario
 
+pytestmark = pytest.mark.fast
+
 JOBS = kept("job_regressions.jsonl")
 
 
-@pytest.mark.slow(ci=8)
+@pytest.mark.slow
 @pytest.mark.parametrize("job", JOBS, ids=named)
 def test_a_job_that_once_found_a_fault(job):
     assert seed_that_reaches(job) is not None, (

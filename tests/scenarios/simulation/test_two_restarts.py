@@ -34,7 +34,7 @@ def scenario(*away):
     return Scenario(1, options, steps, faults)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("away", [(), (FIRST,), (FIRST, SECOND)], ids=["none", "one", "both"])
 def test_it_gets_the_events_that_were_published_since_it_was_derived(away):
     outcome = run(scenario(*away), record=False)

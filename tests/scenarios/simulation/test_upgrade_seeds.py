@@ -53,7 +53,7 @@ FOUND = {
 }
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_fault_in_upgrades_is_found(name):
     assert found_near(draw(FIRST + FOUND[name]), PLANTS[name])
@@ -77,7 +77,7 @@ def upgrade_without_its_supplier(seed):
     return Scenario(seed, Options(3, slowest=0.01, rejoining=True), steps, faults)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_an_upgrade_that_overtakes_repeated_events_is_found(seed, monkeypatch):
     scenario = upgrade_without_its_supplier(seed)

@@ -19,6 +19,8 @@ from tests.support.brokers_for_tests import until
 from tools.reference import MARK, combinations
 from tools.reference.docstrings import DOCS
 
+pytestmark = pytest.mark.fast
+
 BROKERS = ["atlanta", "dallas"]
 
 
@@ -226,7 +228,7 @@ def name_of(pair):
     return "-".join(feature.name for feature in pair)
 
 
-@pytest.mark.slow(sample=8, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("pair", ATTEMPTS, ids=name_of)
 def test_the_call_fails_with_the_words_of_its_row(request, pair):
     with ExitStack() as stack, pytest.raises(ab.ActiveBrokerError) as refused:

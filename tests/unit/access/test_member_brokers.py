@@ -90,7 +90,7 @@ def test_it_relays_and_selects_and_nothing_is_lost_when_it_is_revoked(setting, e
         assert prices(odds, 150) == list(range(0, 300, 2))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 def test_a_filter_of_another_comes_and_goes_without_code_or_state(setting, edge, monkeypatch):
     received, take = bytearray(), Runtime._take
 
@@ -161,7 +161,7 @@ REFUSED = {
 }
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @single
 @pytest.mark.parametrize(("attempt", "text"), REFUSED.values(), ids=REFUSED)
 def test_all_else_is_refused_with_a_remedy(edge, attempt, text, tmp_path, monkeypatch):

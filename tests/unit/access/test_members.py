@@ -33,6 +33,8 @@ from activebroker.storage import DataDirectory
 from activebroker.transport.token import token_in
 from activebroker.windows import Aggregate, Count, Tumbling
 
+pytestmark = pytest.mark.fast
+
 
 @pytest.fixture(scope="module", params=[True, False], ids=["replicated", "single"])
 def setting(request):
@@ -47,7 +49,7 @@ def quotes(setting, request):
     channel.close()
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 def test_members_exchange_events_with_each_other_and_with_key_holders(setting, quotes):
     supplier, consumer = setting.member("supplier"), setting.member("consumer", listen=False)
     other = setting.member("subscribe", name="desk")
@@ -61,7 +63,7 @@ def test_members_exchange_events_with_each_other_and_with_key_holders(setting, q
     assert not setting.refusals(supplier) + setting.refusals(consumer)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 def test_a_member_derives_and_is_the_author(setting, quotes):
     consumer = setting.member("consumer")
     own = consumer.channel(quotes.name, Quote)
@@ -85,7 +87,7 @@ def test_a_member_derives_and_is_the_author(setting, quotes):
     ]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_no_filter_of_another_runs_in_a_members_process(setting, quotes):
     supplier = setting.member("supplier")
     odd = quotes.derive(Numbered, at="supplier")
@@ -123,7 +125,7 @@ WRONG = {
 }
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", [False], indirect=True, ids=["single"])
 @pytest.mark.parametrize(("role", "attempt"), WRONG.values(), ids=WRONG)
 def test_a_wrong_role_is_refused_and_noted(setting, quotes, role, attempt):
@@ -174,7 +176,7 @@ def test_a_tampered_filter_is_refused(setting, quotes):
     derive(envelope)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 def test_groups_of_members_are_apart(setting, quotes, tmp_path):
     quotes.log(tmp_path, at="hub")
     with quotes.supplier() as supplier:
@@ -217,7 +219,7 @@ def test_the_end_of_a_token_ends_its_processes_and_filters(setting, quotes, why,
         setting.connect(token)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 def test_a_token_serves_only_its_own_member(setting):
     one, other = (token_in(setting.owner.invite(role="admin", channels="*")) for _ in range(2))
     assert KEY not in one.text() and one.secret.decode() != KEY and one.signing != signing_key(KEY)
@@ -236,7 +238,7 @@ def test_a_token_serves_only_its_own_member(setting):
     assert setting.connect(one.text()).status()["members"]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -254,7 +256,7 @@ def test_a_bad_invitation_names_its_remedy(setting, options, text):
         setting.owner.invite(**options)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("replicated", [True, False])
 def test_invitations_and_revocations_survive_a_restart(tmp_path, replicated):
     def started(stack):
@@ -277,7 +279,7 @@ def test_invitations_and_revocations_survive_a_restart(tmp_path, replicated):
         Setting(stack, replicated).connect(tokens["b"])
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_members_supplier_lets_time_advance_in_a_window(setting, quotes):
     large = Aggregate(Tumbling(10), time="price", where=lambda quote: quote.price < 10, n=Count())
     counts = quotes.derive(large, at="hub").subscribe(timeout=20)
@@ -288,7 +290,7 @@ def test_a_members_supplier_lets_time_advance_in_a_window(setting, quotes):
     assert not setting.refusals(fabric)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_commands(setting, capsys):
     def printed(command, *arguments, **options):
         command(setting.address, *arguments, key=KEY, **options)
@@ -314,7 +316,7 @@ def test_the_commands(setting, capsys):
         printed(commands.invite, roles)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 def test_a_member_sees_only_what_it_has_a_role_on(setting, quotes, capsys):
     setting.owner.channel("payments", Quote)
     ours = quotes.derive(is_large, at="hub")

@@ -94,7 +94,7 @@ def test_windows_and_patterns_see_only_allowed_rows(setting, at):
         assert [(e.first.n, e.second.n) for e in taken(pairs, 3)] == [(0, 3), (9, 12), (18, 21)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_right_holds_in_causal_order(setting):
     orders = setting.owner.channel("orders.causal", Order, order="causal")
     own = setting.connect(restricted(setting)).channel(orders.name, Order)

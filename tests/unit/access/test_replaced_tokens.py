@@ -34,7 +34,7 @@ def refusal(setting, token):
     return error.value.cause
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 def test_processes_of_both_tokens_dial_each_other_until_the_old_one_ends(setting):
     setting.owner.channel("quotes", Quote)
     old = invite(setting)
@@ -60,7 +60,7 @@ def test_processes_of_both_tokens_dial_each_other_until_the_old_one_ends(setting
     assert setting.connect(newest).channel(odd.name).name == odd.name
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_end_of_the_overlap_expels_only_the_old_token(setting):
     quotes = setting.owner.channel("quotes", Quote)
     old = invite(setting)
@@ -139,6 +139,7 @@ def test_an_overlap_outlasts_a_restart_of_the_fabric(tmp_path):
         assert refusal(setting, ended) == "replaced"
 
 
+@pytest.mark.fast
 def test_the_commands(capsys):
     with ExitStack() as stack:
         setting = Setting(stack)

@@ -1,7 +1,11 @@
 """When a supplier hands its work over, and takes it back."""
 
+import pytest
+
 from activebroker.balancing.offloading import HOLD, Offloading, Strain, decide, strain_of
 from activebroker.protocol.status import FlowStatus, LinkStatus, NodeStatus, StageStatus
+
+pytestmark = pytest.mark.fast
 
 CAPACITY = 100
 

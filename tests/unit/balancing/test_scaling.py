@@ -47,6 +47,7 @@ def test_it_is_a_function_of_its_arguments():
     assert decide(history, sample, BOUNDS)[1].actors == 2
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("high", [1.2, 2, 3, 5, 7])
 def test_a_step_is_met_and_its_actors_are_given_back(high):
     rows = play(lambda time: high if 20 <= time < 200 else 0.5, 300)

@@ -17,6 +17,8 @@ import activebroker as ab
 from activebroker import errors
 from activebroker.testing import Publish, check_snapshots, run_filter
 
+pytestmark = pytest.mark.fast
+
 formats = pytest.mark.parametrize("format", ["arrow", "pandas", "numpy", "polars"])
 
 
@@ -87,7 +89,7 @@ def contents(*args, **options):
     return result.contents
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @formats
 @pytest.mark.parametrize("size", [1, 2])
 @pytest.mark.parametrize(
@@ -321,7 +323,7 @@ def test_grouped_rows_stay_with_their_events(same, caplog):
     assert not caplog.records
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @formats
 def test_json_that_the_function_leaves_alone_does_not_depend_on_its_batch(format):
     values = [1, 1.5, True, None, "a", {"a": 1}, {"b": 2}, [1], [1.5], 2**60 + 1]

@@ -51,7 +51,7 @@ def made(events, count):
     return [event.content.made for event in islice(events, count)]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta", ["atlanta", "dallas"]])
 def test_a_model_is_loaded_once_in_each_place(fabric, at, tmp_path):
     source, loads = fabric.channel("readings", Reading), tmp_path / "loads"
@@ -75,7 +75,7 @@ def test_a_new_channel_loads_its_model_anew(tmp_path):
     assert len((tmp_path / "loads").read_text().split()) == 2
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", ["atlanta", "dallas"]])
 def test_replay_move_and_upgrade(fabric, at, tmp_path):
     source, loads = fabric.channel("readings", Reading), tmp_path / "later" / "loads"
@@ -110,7 +110,7 @@ def test_the_same_model_finds_its_named_channel(fabric):
     assert [[event.content.n for event in events] for events in subscriptions] == [[0, 1, 2]] * 2
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])
 @pytest.mark.parametrize("cause", ["end", "close", "flush", "move", "upgrade"])
 def test_max_wait_fills_batches_and_holds_nothing_up(fabric, at, cause, tmp_path):

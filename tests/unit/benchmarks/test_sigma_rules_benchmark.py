@@ -35,7 +35,7 @@ def test_a_difference_on_either_side_is_told() -> None:
     ]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_timed_path_finds_what_the_rules_do(tmp_path: Path) -> None:
     rules = ab.load_sigma(write_rules(tmp_path / "rules", 100), cache=False, strict=True)
     lines = list(sigma_rules.lines_of(write_events(tmp_path / "events.jsonl", 300)))

@@ -237,7 +237,7 @@ def test_the_summary_shows_a_condition_without_its_check_for_quotes(run, capfd):
     assert "Predicate: shop = a\n" in CliRunner().invoke(app, words).stderr + capfd.readouterr().err
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_package_runs_as_a_module(tmp_path):
     (tmp_path / "in.jsonl").write_text(FILES["in.jsonl"])
     words = [sys.executable, "-m", "activebroker", "run", "--from", "in.jsonl", "--where", "id = 2"]

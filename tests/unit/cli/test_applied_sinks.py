@@ -191,7 +191,7 @@ def test_events_that_are_still_in_the_filter_when_a_sink_is_replaced_are_a_gap(
     assert gaps(fabric.connector("out")) == [("sink_ended", "out")]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_sink_of_a_dead_broker_is_named_and_removed_with_a_gap(fabric, tmp_path, out):
     (source := tmp_path / "in.jsonl").touch()
     key, new = os.environ["ACTIVEBROKER_KEY"], tmp_path / "new.jsonl"

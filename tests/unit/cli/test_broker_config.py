@@ -9,6 +9,8 @@ from shell_for_tests import run
 
 from activebroker.cli.commands.broker import _welcome, broker
 
+pytestmark = pytest.mark.fast
+
 TEXT = """\
 # Zürich
 listen = "tcp://127.0.0.1:7400"
@@ -65,7 +67,7 @@ def test_flags_override_it(file):
     assert found["deaths_by_one_event"] == 7
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_it_takes_every_option(file):
     file.write_text("listen = 'x'")
     spelt = {bool: "true", int: "9"}
@@ -83,7 +85,7 @@ def test_it_takes_the_format_of_the_log(file):
     assert options(file, "--log-format", "text")["log_format"] == "text"
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "message"),
     [

@@ -71,7 +71,7 @@ def test_a_filter_is_deployed_and_upgraded_with_fields(fabric, file):
     assert answer("upgrade", "orders.Total", target, "--fields", "all")["changed"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_channels_have_their_schemas_and_the_parents_that_users_have_named(fabric, file, tmp_path):
     fabric.channel("orders", Order).log(tmp_path, at="dallas")
     fabric.channel("returns", Order, order="causal")
@@ -108,7 +108,7 @@ def test_names_stay_text(fabric, file):
     assert SHOWN in run("close", ODD, "-r")
 
 
-@pytest.mark.slow(sample=11, ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -148,7 +148,7 @@ def test_ping(fabric, monkeypatch):
         assert f"Nothing answered at {address}" in run("ping", address, "--wait", 0.2, code=2)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_deploying_again_changes_nothing_and_an_upgrade_keeps_the_state(fabric, file, tmp_path):
     orders = fabric.channel("orders", Order)
     deploy = "deploy", f"{file}:Total", "--from", "orders", "--name", "totals"
@@ -175,7 +175,7 @@ def test_deploying_again_changes_nothing_and_an_upgrade_keeps_the_state(fabric, 
         assert cents(events, 1) == [1040]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_upgrade_shows_how_far_its_migration_has_come(fabric, tmp_path, monkeypatch):
     monkeypatch.setattr("activebroker.node.dataplane.migrations.REPORT", 0.0)
     monkeypatch.setattr("activebroker.fabric.requests.migration.LOG_EVERY", 0.0)
@@ -216,7 +216,7 @@ def test_a_filter_that_starts_in_the_past(fabric, file, logged):
         assert cents(events, 2) == [4, 9]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_groups_are_listed_reset_and_deleted(fabric, logged):
     def read():
         with logged.subscribe(name=ODD, since=0, follow=False, timeout=30) as events:

@@ -13,6 +13,8 @@ from activebroker.cli.app import GROUP, InstalledCommands
 from activebroker.core.errors import UnknownPlace
 from activebroker.transport import generate_key
 
+pytestmark = pytest.mark.fast
+
 
 def run(*arguments: str) -> Result:
     return CliRunner().invoke(app, list(arguments))

@@ -21,7 +21,7 @@ URL = "url = 'mqtt://me:hunter2@127.0.0.1/a'"
 SOURCE = f"[[source]]\nchannel = 'c'\n{URL}\n"
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

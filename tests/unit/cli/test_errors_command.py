@@ -40,7 +40,7 @@ def fail(fabric, *orders):
     assert errors.wait(before + len(orders), 30)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_dead_letters_are_shown_replayed_and_discarded(fabric, tmp_path):
     assert run("errors", "totals") == ""
     fail(fabric, Order(0), Order(1, ODD), Order(0))
@@ -93,7 +93,7 @@ def test_following_continues_after_it_has_lost_the_fabric(fabric, monkeypatch):
         assert next(letters).number == 2
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_view_has_the_errors_of_its_function(fabric):
     orders = fabric.channel("orders", Order)
     view = orders.table(key="cents").filter(lambda order: 1 // order.cents, name="large")

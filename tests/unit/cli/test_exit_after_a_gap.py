@@ -11,7 +11,7 @@ from activebroker.cli.runner import INPUT
 from activebroker.directory.directory import Directory
 from activebroker.protocol.gaps import GapFound, GapRecord
 
-pytestmark = pytest.mark.slow(sample=4, ci=True)
+pytestmark = pytest.mark.slow
 
 PIPELINE = """
 import activebroker as ab

@@ -9,6 +9,8 @@ from typer.testing import CliRunner, Result
 
 from activebroker.cli import app
 
+pytestmark = pytest.mark.fast
+
 FILTERS = """\
 from dataclasses import dataclass
 

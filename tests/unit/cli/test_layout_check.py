@@ -24,7 +24,7 @@ FLAT = {"Channel": SYSMON, "EventID": 1, "Image": "notepad"}
 TRAIL = {"Records": [{"eventSource": "s3", "eventName": "CreateBucket"}]}
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("record", "options", "matches", "warning"),
     [
@@ -52,7 +52,7 @@ def test_three_files_are_named_at_most(record, options, matches, warning, tmp_pa
     assert result.stderr.count(".json: ") == (3 if warning else 0)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("other", "has_python", "code"),
     [([{"n": 1}], False, 1), ([{"n": 1}], True, 0), ([{"n": 1}] * 30_001 + [FLAT], False, 0)],
@@ -70,7 +70,7 @@ def test_an_input_fails_only_if_no_rule_can_read_it(other, has_python, code, tmp
     assert result.exit_code == code, result.output
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("record", "fault"),
     [

@@ -35,7 +35,7 @@ def run(command: str) -> Result:
     return CliRunner().invoke(app, shlex.split(command))
 
 
-@pytest.mark.slow(sample=12, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

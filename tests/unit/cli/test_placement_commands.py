@@ -12,7 +12,7 @@ import activebroker as ab
 from activebroker.cli.commands import status
 from activebroker.windows import Aggregate, Count, Tumbling
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 SAVES = r"It runs at its suppliers, which saves [\d.]+ kB/s"
 
 

@@ -15,6 +15,8 @@ from typer.testing import CliRunner
 import activebroker as ab
 from activebroker.cli import app
 
+pytestmark = pytest.mark.fast
+
 COMMAND = Path(sys.executable).with_name("activebroker")
 
 

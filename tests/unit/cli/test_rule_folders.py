@@ -112,7 +112,7 @@ def test_skipped_rules_can_be_allowed():
     assert "Not loaded: " in matches("rules", "--log-type-field", "kind", "--allow-skipped")[1]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_sigma_rules_are_found_after_a_byte_order_mark(encoding, monkeypatch):
     monkeypatch.setattr(loader, "_QUIET", -1)
@@ -124,7 +124,7 @@ def test_sigma_rules_are_found_after_a_byte_order_mark(encoding, monkeypatch):
     assert len(found) == 1 and not said
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), FOLDER[3:]])
 def test_panthers_rules_have_metadata_and_deep_get(options):
     tests = {
@@ -145,7 +145,7 @@ def test_panthers_rules_have_metadata_and_deep_get(options):
     assert found[0].get("rules") == (metadata if options else None)  # a released output stays
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("beside", ["RuleID: Print.Long", "LogTypes: ["])
 def test_metadata_alone_changes_no_match(beside):
     Path("rules/jam.yml").unlink()
@@ -154,7 +154,7 @@ def test_metadata_alone_changes_no_match(beside):
     assert len(matches("rules")[0]) == 2
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_predicate_set_is_not_shown_as_true():
     Path("many").mkdir()
     for n in range(65):
@@ -172,7 +172,7 @@ def test_log_types_lead_the_predicate_only_on_request():
     assert ab.load_rules("rules")["long"]({"kind": "Other", "pages": 3})
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_deployed_folder_is_upgraded_with_its_state(monkeypatch):
     # As in a process of its own, each command gives the two modules the same numbers.
     monkeypatch.setattr(importer, "_numbers", itertools.cycle((1, 2)))
@@ -213,7 +213,7 @@ def test_log_types_need_their_field():
     assert not Path("o.jsonl").exists()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_folder_is_deployed_without_a_rule_only_on_request():
     Path("rules/long.yml").write_text("LogTypes: []")
     with shell("atlanta") as fabric:

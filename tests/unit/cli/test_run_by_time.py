@@ -41,7 +41,7 @@ def files(run):  # noqa: F811
     Path("west.jsonl").write_text(lines(WEST))
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["tens", "halves"])
 def test_each_file_is_a_supplier_of_a_window(run, name):  # noqa: F811
     assert parsed(run(f"f.py:{name}", *BOTH)[0]) == TENS

@@ -14,6 +14,8 @@ from typer.testing import CliRunner
 from activebroker.cli import app
 from activebroker.cli.support import code_loader
 
+pytestmark = pytest.mark.fast
+
 SAMPLE = Path(__file__).parents[3] / "examples" / "orders"
 STORED = Path(__file__).with_name("stored")
 ORDERS = [{"id": n, "cents": 100 * n, "user": {"name": f"u{n % 2}"}} for n in range(1, 6)]
@@ -128,7 +130,7 @@ def test_the_sample(run):
     assert "Read 8, parsed 2, forwarded 2, failed 0 in" in said
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [["f.py:Large"], ["--where", "cents > 300"], ["f.py:by_key"], ["f.py:by_helper"]],
@@ -145,7 +147,7 @@ def test_records_come_out_as_they_came_in(run, arguments):
     assert out.splitlines() == [*first.splitlines()[-2:], *odd]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments", [["f.py:annotated"], ["f.py:Declared"], ["f.py:Large", "--type", "f.py:Order"]]
 )
@@ -251,7 +253,7 @@ def test_the_output_is_replaced(run):
     assert Path("out.jsonl").read_text() == ""
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -287,7 +289,7 @@ def test_a_source_that_fails_leaves_what_came_before(run):
     assert ids(out) == [4, 5] and "ZIP" in said
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_filter_that_stops_ends_the_run(run):
     for data in ([], ["--data", "state"]):
         out, said = run("f.py:Halting", "--from", "in.jsonl", *data, code=2)

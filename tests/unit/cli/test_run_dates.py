@@ -9,7 +9,7 @@ import pytest
 from test_run_command import parsed, run  # noqa: F401 - a fixture
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["2024-01-{}", "2024-01-{} 10:00:00", "2024-01-{}T10:00Z"])
 @pytest.mark.parametrize("null", ["NA", "null", ""])
 def test_null_among_iso_dates_is_neither_early_nor_late(run, form, null):  # noqa: F811
@@ -28,7 +28,7 @@ def write_hours(zone):
     pq.write_table(table, "a.parquet")
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zone", "time", "hours"),
     [

@@ -58,7 +58,7 @@ def run(folder, name, *arguments):
     return list(map(json.loads, output.read_text().splitlines()))
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 def test_a_window(tmp_path, name):
     rule = tmp_path / f"by_host_{name.replace('.', '_')}.py"
@@ -67,7 +67,7 @@ def test_a_window(tmp_path, name):
     assert found == [("a", "2026-03-01T10:00:00Z", 5), ("b", "2026-03-01T10:00:00Z", 2)]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 def test_where(tmp_path, name):
     found = run(tmp_path, name, "--where", "id.h = 'a' AND t.at > '2026-03-01 10:00:30'")
@@ -75,7 +75,7 @@ def test_where(tmp_path, name):
     assert [list(each.values()) for each in found] == [list(expected.values())]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["id.h", "pay.cents"])
 @pytest.mark.parametrize("name", FILES)
 def test_a_keyed_filter(tmp_path, name, key):
@@ -110,7 +110,7 @@ def rule_in(folder, text):
     return path
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("where", [None, "pay.cents > 2"])
 def test_each_record_has_its_own_spelling_in_a_window(tmp_path, records, where):
     rule = rule_in(tmp_path, RULE.replace("total=", f"where={where!r}, total="))
@@ -118,20 +118,20 @@ def test_each_record_has_its_own_spelling_in_a_window(tmp_path, records, where):
     assert found == [("a", len(records) - 3), ("b", 7.5)][bool(where) :]
 
 
-@pytest.mark.slow(sample=4, ci=2)
+@pytest.mark.slow
 def test_each_record_has_its_own_spelling_in_a_keyed_filter(tmp_path, records):
     rule = rule_in(tmp_path, FIRST % "id.h")
     assert run(tmp_path, "mixed.jsonl", f"{rule}:First") == [records[0], records[-3]]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["id.h = 'b'", "NOT pay.cents < 2"])
 def test_each_record_has_its_own_spelling_in_where(tmp_path, records, where):
     rule = rule_in(tmp_path, "def rule(record):\n    return True\n")
     assert run(tmp_path, "mixed.jsonl", f"{rule}:rule", "--where", where) == records[-3:]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "test",
     [
@@ -162,7 +162,7 @@ def test_a_spelling_that_no_record_has_is_not_written(tmp_path):
     assert (tmp_path / "out.csv").read_text().splitlines()[0] == "pay"
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("in_window", [False, True])
 @pytest.mark.parametrize(
     ("where", "nearest"),

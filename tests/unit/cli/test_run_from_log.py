@@ -52,7 +52,7 @@ def log(*batches, type=Order, **options):
     return url
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("type", [Order, ab.Json])
 def test_with_and_without_the_class(run, type):
     url = log(orders(1, 4), orders(2, 5), type=type)
@@ -73,7 +73,7 @@ def test_blocks_are_skipped_by_fields_and_not_by_the_suppliers_numbers(run):
     assert run("f.py:Large", "--from", url)[0] == out
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_later_run_continues_in_the_same_log_only(run):
     command = "f.py:Total", "--from", log(), "--data", "state"
     assert run(*command)[0] == ""
@@ -147,7 +147,7 @@ def test_a_log_on_a_disk_that_looks_like_one_in_a_store_is_refused(path):
         fabric.channel("orders", ab.Json).log(path, at="a")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_events_that_a_restore_has_taken_are_reported(run, caplog, capfd):
     with ab.Fabric(brokers=["a"]) as fabric:
         channel = fabric.channel("orders", Order)

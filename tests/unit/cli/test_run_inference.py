@@ -61,7 +61,7 @@ def rare(value, kind="csv", later_file=False):
     return "--from", "in"
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 3])
 @pytest.mark.parametrize("how", [(), ("--where", "price > 10"), ("f.py:dear",)])
 def test_selected_rows_are_written_as_they_were_read(run, how, copies):  # noqa: F811
@@ -75,7 +75,7 @@ def test_a_filter_changes_only_its_own_cells(run):  # noqa: F811
     assert run("f.py:Doubled", "--from", "in.csv", *CSV)[0] == doubled
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", ["dear", "dear_by_key"])
 @pytest.mark.parametrize("output", ["csv", "jsonl"])
 @pytest.mark.parametrize("input", ["csv", "jsonl"])
@@ -110,7 +110,7 @@ def test_a_quoted_version_is_compared_as_a_string(run):  # noqa: F811
     assert (found["host"], found["python"]) == ("b", "3.10")
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("last", "first"), [("NA", "NA"), ("EU", "NA"), ("5", None)])
 def test_na_is_null_only_among_numbers(run, last, first):  # noqa: F811
     Path("in.csv").write_text("at,v\n" + "1,NA\n" * ROWS + f"1,{last}\n")
@@ -121,7 +121,7 @@ def test_a_late_leading_zero_makes_all_values_strings(run):  # noqa: F811
     assert {each["v"] for each in parsed(run(*rare("007"))[0])} == {"1", "007"}
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("later_file", [False, True])
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
 def test_a_rare_fraction_is_summed(run, kind, later_file):  # noqa: F811
@@ -129,7 +129,7 @@ def test_a_rare_fraction_is_summed(run, kind, later_file):  # noqa: F811
     assert found["total"] == ROWS + 2.5
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
 def test_a_rare_key_has_its_group(run, kind):  # noqa: F811
     found = parsed(run("f.py:by_value", *rare("x", kind))[0])
@@ -143,7 +143,7 @@ def test_a_later_run_sums_a_fraction(run):  # noqa: F811
     assert parsed(run("f.py:total", *source, "--final")[0])[0]["total"] == 3.5
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "value", "values"),
     [("csv", 2.5, {1, 2.5}), ("csv", "x", {"1", "x"}), ("jsonl", 2.5, {1, 2.5})],
@@ -159,7 +159,7 @@ def test_a_rare_key_gets_a_column_of_parquet(run):  # noqa: F811
     assert pq.read_table("out.parquet").to_pylist()[-1] == {"a": None, "b": "x"}
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["x", True, 2**64, [1], {"a": 1}])
 def test_a_field_of_json_takes_any_later_value(run, value):  # noqa: F811
     found = run("f.py:has_value", *rare(value, "jsonl"))[0].splitlines()
@@ -170,7 +170,7 @@ def test_nan_is_a_float_for_a_filter(run):  # noqa: F811
     assert len(parsed(run("f.py:has_value", *rare(float("nan"), "jsonl"))[0])) == ROWS + 1
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_object_may_later_be_a_string(run):  # noqa: F811
     Path("in.jsonl").write_text(
         lines(records := [{"v": 1, "o": {"a": 1}}] * ROWS + [{"v": 1, "o": "x"}])
@@ -178,7 +178,7 @@ def test_an_object_may_later_be_a_string(run):  # noqa: F811
     assert parsed(run("f.py:has_value", "--from", "in.jsonl", "--data", "state")[0]) == records
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["x", "007", "12345678901234567890123"])
 def test_a_cell_beyond_the_scan_is_not_refused(run, monkeypatch, value):  # noqa: F811
     monkeypatch.setattr(type_sample, "MOST_SCANNED", 0)
@@ -186,7 +186,7 @@ def test_a_cell_beyond_the_scan_is_not_refused(run, monkeypatch, value):  # noqa
     assert list(csv.reader(io.StringIO(found)))[-1] == ["1", value]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("scanned", [0, 10**6])
 def test_a_later_file_may_have_another_column(run, monkeypatch, scanned):  # noqa: F811
     monkeypatch.setattr(type_sample, "MOST_SCANNED", scanned)

@@ -33,7 +33,7 @@ def marked(order):
 ORDERS = [{"at": 1, "cents": 50, "parts": []}, {"at": 2, "cents": 250, "parts": [{"n": 1}] * 2}]
 
 
-@pytest.mark.slow(sample=9, ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "expected"),
     [

@@ -32,7 +32,7 @@ def selected(path, where):
     return [json.loads(line)["n"] for line in output.read_text().splitlines()]
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "where",
     [
@@ -47,7 +47,7 @@ def test_a_constant_is_rounded_as_its_column(tmp_path, where):
     assert selected(path, where) == expected
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["half = 0.7", "items[0] = 0.7", "map['k'] = 0.7"])
 def test_other_narrow_floats(tmp_path, where):
     path = written(
@@ -59,7 +59,7 @@ def test_other_narrow_floats(tmp_path, where):
     assert selected(path, where) == [1]
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("op", OPERATORS)
 @pytest.mark.parametrize(("unit", "constant"), [("ns", 123_456), ("ns", 123_000), ("us", 123_456)])
 def test_nanoseconds_count(tmp_path, op, unit, constant):
@@ -72,7 +72,7 @@ def test_nanoseconds_count(tmp_path, op, unit, constant):
     assert selected(written(tmp_path, at=at), where) == expected
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "expected"),
     [

@@ -12,7 +12,7 @@ from test_run_command import lines, parsed, run  # noqa: F401 - a fixture
 from activebroker.cli.runner import type_scan
 from activebroker.cli.runner.execution import Execution
 
-pytestmark = pytest.mark.slow(sample=5)
+pytestmark = pytest.mark.slow
 
 FILTERS = """
 from dataclasses import replace

@@ -36,7 +36,7 @@ def files(run):  # noqa: F811
     Path("sales.jsonl").write_text(lines([{"at": at} for at in TIMES]))
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["tens", "halves", "patient"])
 @pytest.mark.parametrize("options", [(), ("--data", "state", "--final")])
 def test_no_record_of_a_file_is_late(run, name, options):  # noqa: F811
@@ -44,13 +44,13 @@ def test_no_record_of_a_file_is_late(run, name, options):  # noqa: F811
     assert [(each["start"], each["n"]) for each in found] == sorted(TENS.items())
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_pattern_gets_them_in_order(run):  # noqa: F811
     found = parsed(run("f.py:steps", "--from", "sales.jsonl")[0])
     assert [(e["a"]["at"], e["b"]["at"]) for e in found] == [(at, at + 1) for at in range(299)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_so_does_a_pipeline(run):  # noqa: F811
     run("f.py:job")
     found = map(json.loads, Path("out.jsonl").read_text().splitlines())

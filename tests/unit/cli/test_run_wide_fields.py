@@ -41,7 +41,7 @@ def write(*values):
     Path("in.jsonl").write_text(lines(records))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Firsts", "Pairs"])
 def test_a_later_run_has_the_keys_of_before_and_takes_others(run, name):  # noqa: F811
     write("a", "b", "a")
@@ -62,14 +62,14 @@ def test_a_later_run_may_take_another_field_for_the_time(run):  # noqa: F811
     assert "got 'noon'" in said and "failed 1" in said
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["total", "greatest"])
 def test_nan_is_a_result_and_no_failure(run, name):  # noqa: F811
     write(1.5, math.nan)
     assert parsed(run(f"f.py:{name}", *SOURCE, "--final")[0])[0]["found"] is None
 
 
-@pytest.mark.slow(sample=4, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["first", "total", "every", "by_value"])
 def test_infinity_does_not_become_null(run, name):  # noqa: F811
     write(math.inf)

@@ -170,7 +170,7 @@ def test_the_time_can_be_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- one seed -------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_one_seed_tells_its_story(moving: int) -> None:
     outcome = run(draw(moving))
     result = simulate("--seed", moving, "--json", "out.json")
@@ -183,7 +183,7 @@ def test_one_seed_tells_its_story(moving: int) -> None:
     assert found["scenario"]["seed"] == moving
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_features_can_be_forced_and_barred(moving: int) -> None:
     simulate("--seed", moving, "--with", "log", "--without", "move", "--json", "out.json")
     met = json.loads(Path("out.json").read_text())["met"]
@@ -192,7 +192,7 @@ def test_features_can_be_forced_and_barred(moving: int) -> None:
     assert simulate("--with", "replay", "--without", "log").exit_code == 2
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_one_derivation_of_it(moving: int) -> None:
     numbers = [each.move for each in run(draw(moving)).history if each.move is not None]
     whole = simulate("--seed", moving).stdout.splitlines()
@@ -223,7 +223,7 @@ def test_a_file_is_replayed() -> None:
 # --- mistakes -------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

@@ -133,6 +133,7 @@ def test_a_sink_at_a_broker_stays_open_while_it_cannot_write(fabric, server, sta
     run("remove", "hook")
 
 
+@pytest.mark.fast
 def test_the_command_drops_a_backlog_only_with_prune(fabric, server):
     fill(fabric, server, "failed")
     assert "stays open" in run("remove", "hook", code=2)

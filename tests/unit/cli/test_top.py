@@ -17,6 +17,8 @@ from shell_for_tests import ODD, SHOWN, run, shell
 from activebroker.observe.top import FRAME, Order, Top
 from activebroker.protocol.totals import Counts, FilterTotals, NodeTotals, Totals
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Tick:

@@ -11,6 +11,8 @@ from activebroker.core.release import __version__
 from activebroker.protocol import versions
 from activebroker.protocol.versions import ADDITIONS, OLDEST_PROTOCOL, PROTOCOL_VERSION, Added
 
+pytestmark = pytest.mark.fast
+
 RECORDED = [n for e in FOLDER.iterdir() if (n := int(e.stem)) >= OLDEST_PROTOCOL]
 
 

@@ -9,10 +9,12 @@ import pytest
 from breaks_for_tests import broken, broken_command
 from surface_for_tests import RECORDS, commands, describe, resolve
 
+pytestmark = pytest.mark.fast
+
 each_release = pytest.mark.parametrize("release", [path.name for path in sorted(RECORDS.iterdir())])
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @each_release
 def test_names(release):
     found = []
@@ -22,7 +24,7 @@ def test_names(release):
     assert found == []
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @each_release
 def test_commands(release):
     now, found = commands(), []

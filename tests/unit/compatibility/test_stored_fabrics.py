@@ -31,7 +31,7 @@ RUNS = [
 ]
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stored", "half"),
     [(each, half) for folder, half in RUNS for each in sorted((HERE / folder).iterdir())],
@@ -44,7 +44,7 @@ def test_the_second_half_of_a_stream_continues_the_first(stored, half, tmp_path)
     assert (done.returncode, done.stdout) == (0, "continued\n"), done.stderr
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["363f7f8", "c56c848"], ids=["no protocol", "protocol 29"])
 def test_data_of_a_skipped_release_opens_with_the_oldest_protocol(release, tmp_path):
     stored = HERE / "composites" / f"{release}-python3.11"

@@ -30,6 +30,8 @@ from activebroker.pickling import stable_names
 from activebroker.shipping.envelopes.signed_envelope import Envelope, verify
 from activebroker.state.format import FORMAT, MAGIC
 
+pytestmark = pytest.mark.fast
+
 ROOT = Path(__file__).parents[3]
 FILES = sorted(STORED.glob("*.msgpack"))
 # Paths of modules, and not the keys in a schema's metadata.
@@ -40,7 +42,7 @@ def test_each_format_is_stored():
     assert {each.stem.split("-")[0] for each in FILES} == {f"format{n + 1}" for n in range(FORMAT)}
 
 
-@pytest.mark.slow(sample=20, ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILTERS)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_a_stored_state_continues_with_new_code_unless_it_has_bytecode(path, name):
@@ -54,7 +56,7 @@ def test_a_stored_state_continues_with_new_code_unless_it_has_bytecode(path, nam
     assert refused.value.cause == "other-python"
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILTERS)
 def test_a_state_has_bytecode_only_if_the_user_has_put_code_there(name):
     stored = stored_now(name)
@@ -63,7 +65,7 @@ def test_a_state_has_bytecode_only_if_the_user_has_put_code_there(name):
     assert bool(stored.blocks) or name != "plain"
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILTERS)
 def test_no_path_of_our_modules_is_stored(name):
     """What this finds needs a line in `stable_names.INTERNAL`."""

@@ -49,7 +49,7 @@ def read(channel, since=0):
     return found
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 def test_it_gives_its_events(folder):
     events = stored(folder)
     with logged(folder) as channel:
@@ -59,7 +59,7 @@ def test_it_gives_its_events(folder):
         assert read(channel, datetime(2020, 1, 1, tzinfo=UTC)) == events
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 def test_it_knows_its_batches_and_takes_more(folder):
     last = max(number or 0 for _, _, number, _, _ in steps(LOGS[folder.name]))
     more = [content(n, class_of(folder)) for n in range(1000, 1040)]

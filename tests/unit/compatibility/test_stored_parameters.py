@@ -9,6 +9,8 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.shipping import filter_spec
 from predicate_extract import extract
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Bid:

@@ -41,7 +41,7 @@ assert results == [Outer(Inner(7))] * 2, results
 STRUCT, DATACLASS = "class Outer(msgspec.Struct):", "@dataclasses.dataclass\nclass Outer:"
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("outer", "call"),
     [
@@ -78,7 +78,7 @@ def typed_uses(source):
                 yield node.lineno
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_only_one_module_passes_types_to_msgspec():
     unsafe = (
         "from msgspec.json import decode\nmsgspec.convert(v, T)\nmsgspec.json.decode(b, type=T)"

@@ -18,6 +18,8 @@ from activebroker.cli.demo.traffic import HERE, Traffic
 from activebroker.events import EventType
 from predicate_extract import extract
 
+pytestmark = pytest.mark.fast
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("origin", ORIGINS)
@@ -56,7 +58,7 @@ def test_gaps_during_and_otherwise() -> None:
     assert (found.during, found.otherwise, found.typical) == (3.0, 2.0, 1.0)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_traffic_counts_without_and_with_the_predicate() -> None:
     with ab.Fabric(brokers=["atlanta"]) as fabric:
         channel = fabric.channel(CHANNEL, Flight)

@@ -5,6 +5,8 @@ import pytest
 from activebroker.core.errors import UnknownPlace
 from ray_deploy import Placement
 
+pytestmark = pytest.mark.fast
+
 EAST, WEST, GONE = "east", "west", "gone"
 IDS = {name: digit * 56 for name, digit in [(EAST, "a"), (WEST, "b"), (GONE, "c")]}
 NODES = [
@@ -61,7 +63,7 @@ def test_a_node_that_is_not_there_is_named(name: str) -> None:
         Placement(node=name).options(NODES)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("placement", "node"),
     [

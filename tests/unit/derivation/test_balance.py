@@ -216,7 +216,7 @@ def fabrics(draw: st.DrawFn) -> list[BrokerLoad]:
     return [BrokerLoad(name, tuple(filters)) for name, filters in brokers.items()]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @settings(max_examples=share(60))
 @given(fabrics())
 def test_constant_loads_come_to_rest(brokers: list[BrokerLoad]) -> None:
@@ -271,7 +271,7 @@ def fewest_moves(loads: list[float]) -> int:
     return len(loads) - len(left)
 
 
-@pytest.mark.slow(sample=12, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("brokers", [3, 4])
 @pytest.mark.parametrize("seed", range(25))
 def test_consumers_that_arrive_at_one_broker(brokers: int, seed: int) -> None:

@@ -43,6 +43,8 @@ from derivation.protocol import (
 from derivation.source import Source, SourceState
 from derivation.story import Step
 
+pytestmark = pytest.mark.fast
+
 JFK = Swap("jfk", old=(1,), new=11, destination="dallas", origin="atlanta")
 LGA = Swap("lga", old=(2,), new=12, destination="dallas", origin="atlanta")
 PLAN = Plan(

@@ -27,7 +27,7 @@ def test_every_machine_is_drawn_and_begins_where_its_picture_says() -> None:
     assert begun == {machine: states(machine)[0] for machine in MACHINES}
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", MACHINES, ids=lambda machine: machine.__name__)
 def test_what_a_table_declares_does_happen(machine: type[Machine]) -> None:
     """Every state that its inputs can bring a machine to, and from there every input. (That

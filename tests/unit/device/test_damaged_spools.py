@@ -87,6 +87,7 @@ def test_the_events_of_one_page_are_a_gap_and_all_others_arrive(path, hub, devic
     assert [(each.first, each.last) for each in gaps] == [(lost[0], lost[-1])]
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("table", ["log", "refused", "states"])
 def test_a_page_without_events_costs_none(path, table):
     assert table != "log" or pages(path)[root_of(path, table)][0] == INNER
@@ -137,7 +138,7 @@ def test_a_spool_without_its_list_of_suppliers_is_refused_and_left_as_it_is(path
     assert path.read_bytes() == before
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_damaged_state_is_a_gap_and_costs_no_event(hub, device_at, tmp_path):
     counted, gaps = hub.channel("readings", ab.Json).derive(Count, at="supplier"), []
     got = iter(counted.subscribe(timeout=20, on_gap=gaps.append))

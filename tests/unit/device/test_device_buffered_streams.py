@@ -24,7 +24,7 @@ def buffered(hub, tmp_path, monkeypatch):
         yield url
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("since", [0, None])
 def test_commands_pass_a_proxy_that_buffers_streams(hub, device_at, tmp_path, buffered, since):
     (commands := hub.channel("commands", ab.Json)).log(tmp_path / "log", at="atlanta")
@@ -37,7 +37,7 @@ def test_commands_pass_a_proxy_that_buffers_streams(hub, device_at, tmp_path, bu
     assert got.error is None and got._downlink._polls_until > 0
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_proxy_that_buffers_a_stream_without_a_log_is_named(hub, device_at, buffered):
     hub.channel("commands", ab.Json)
     got = device_at(buffered).subscribe("commands")

@@ -22,6 +22,8 @@ import activebroker as ab
 from activebroker.core import errors
 from activebroker.device import Device
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Quote:

@@ -18,6 +18,8 @@ from activebroker.observe import report
 from activebroker.protocol.requests import CloseSupplier
 from activebroker.windows import Aggregate, Count, Tumbling
 
+pytestmark = pytest.mark.fast
+
 YEAR = 365 * 86400
 
 
@@ -33,7 +35,7 @@ def row(hub, name):
     return next(each for each in report(hub.status(), at=0).devices if each.supplier == name)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_member", [False, True])
 def test_the_advised_command_forgets_a_silent_device(is_member, monkeypatch):
     monkeypatch.setattr("activebroker.node.stage.stalls.STALL_WARNING", 0.1)
@@ -109,7 +111,7 @@ def test_wrong_clocks_are_named(hub, device_at):
     assert row(hub, "pump-7").clock_offset == pytest.approx(0, abs=30)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_stall_names_the_slow_clock_of_the_device_that_holds_it(hub, monkeypatch):
     monkeypatch.setattr("activebroker.node.stage.stalls.STALL_WARNING", 0.1)
     window = Aggregate(Tumbling(10), time="at", n=Count())
@@ -126,7 +128,7 @@ def test_a_stall_names_the_slow_clock_of_the_device_that_holds_it(hub, monkeypat
     assert "idle_timeout" not in stall.text
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_forget_with_a_wrong_channel_names_the_right_one(monkeypatch):
     monkeypatch.setenv("ACTIVEBROKER_KEY", KEY)
     with served() as hub, client(hub.url) as http:
@@ -144,7 +146,7 @@ def test_forget_with_a_wrong_channel_names_the_right_one(monkeypatch):
             assert advice in text and "to create it" not in text
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_commands_give_advice_for_commands(monkeypatch):
     monkeypatch.setenv("ACTIVEBROKER_KEY", KEY)
     with served() as hub:
@@ -177,7 +179,7 @@ def test_a_supplier_that_has_stopped_sending_wrong_times_is_no_error(hub):
     assert (over.subject, over.severity, over.remedy) == ("set", "warning", "")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_old_token_that_only_receives_is_found_at_its_port():
     with served() as hub:
         hub.channel("commands", ab.Json)
@@ -198,7 +200,7 @@ def test_a_slow_upload_or_an_old_backlog_is_no_wrong_clock(hub):
     assert not found(hub, "wrong_clock")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @expects_gaps("spool_replaced")
 def test_a_clone_that_is_refused_its_name_is_named(hub, device_at, tmp_path):
     hub.channel("readings", ab.Json).subscribe(id)
@@ -225,7 +227,7 @@ def test_a_refusal_is_named_until_the_device_is_accepted(hub, device_at):
     assert not found(hub, "device_refused")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_tokens_are_named_before_and_after_their_end(monkeypatch):
     monkeypatch.setenv("ACTIVEBROKER_KEY", KEY)
     with served() as hub:
@@ -243,7 +245,7 @@ def test_tokens_are_named_before_and_after_their_end(monkeypatch):
         assert [e["subject"] for e in findings if e["kind"] == "token_expiring"] == ["soon"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_length_of_the_status_does_not_grow_with_devices(monkeypatch):
     monkeypatch.setenv("ACTIVEBROKER_KEY", KEY)
     with served() as hub, client(hub.url) as http:
@@ -285,7 +287,7 @@ def test_a_broker_with_a_wrong_clock_blames_no_device():
         assert report(hub.status(), at=0).time == pytest.approx(time.time(), abs=30)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_member_with_a_spool_is_named_for_its_clock_and_for_its_clone(tmp_path):
     with served() as hub:
         hub.channel("readings", ab.Json).subscribe(id)

@@ -37,7 +37,7 @@ def test_a_password_in_a_url_is_in_no_error():
         own.post(b"{}", 1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_port_that_does_not_answer_to_a_name_has_not_refused_the_token(hub, device_at, tmp_path):
     got = hub.channel("readings", ab.Json).subscribe(timeout=20)
     with nginx(tmp_path, [hub.url], host="ports") as url:
@@ -134,7 +134,7 @@ def test_a_running_device_trusts_a_new_authority(
             assert next(iter(got)).content == {"n": 0}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_running_site_trusts_a_new_authority(tmp_path, authorities):
     ca, new = authorities
     with (
@@ -193,7 +193,7 @@ def nat(url):
             thread.join()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_subscription_continues_after_its_connection_went_silent(
     hub, device_at, tmp_path, monkeypatch
 ):

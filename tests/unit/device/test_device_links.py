@@ -149,7 +149,7 @@ def post(url, body, **options):
         return own.post(body, 0.1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports undelivered bytes")
 def test_an_upload_is_not_given_up_while_it_makes_progress(impatient):
     def read_slowly(near):
@@ -222,7 +222,7 @@ def test_https_at_a_plain_port_points_to_http():
         post(url.replace("http", "https"), b"{}")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_nginx_learns_that_a_port_hangs_although_a_device_does_not_wait(
     hub, device_at, tmp_path, impatient
 ):
@@ -237,7 +237,7 @@ def test_nginx_learns_that_a_port_hangs_although_a_device_does_not_wait(
     assert "upstream timed out" in (tmp_path / "error.log").read_text()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_subscription_continues_through_a_gateway_that_cuts_it(hub, device_at, tmp_path):
     (commands := hub.channel("commands", ab.Json)).log(tmp_path / "log", at="atlanta")
     with nginx(tmp_path, [hub.url], "proxy_read_timeout 200ms;") as url:

@@ -51,6 +51,7 @@ def hub():
         yield fabric
 
 
+@pytest.mark.fast
 def test_a_filter_follows_its_parameters_and_its_offloads_under_a_token(hub, device_at):
     readings = hub.channel("readings", ab.Json)
     above = readings.derive(Above, at="supplier")
@@ -148,7 +149,7 @@ def test_a_members_filter_stays_at_the_broker(hub, device_at):
         assert taken(got, 1) == [(1, False)] and "member" in why(hub, above)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_device_that_cannot_keep_up_offloads_by_itself(hub, device_at):
     got = hub.channel("readings", ab.Json).derive(Slow, at="supplier").subscribe(timeout=60)
     pump = device_at(hub.url, run_filters=True).supplier("readings", offload="auto")

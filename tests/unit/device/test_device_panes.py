@@ -19,6 +19,8 @@ from activebroker.runners.loans import RESULTS, DeviceResult, lend
 from activebroker.runners.results import RunContext
 from activebroker.windows import Aggregate, Count, Hopping, Max, Mean, Min, Session, Sum, Tumbling
 
+pytestmark = pytest.mark.fast
+
 ALL = {"n": Count(), "known": Count("v"), "sum": Sum("v"), "mean": Mean("v")}
 ALL |= {"low": Min("v"), "top": Max("v")}
 
@@ -148,7 +150,7 @@ def _aggregates(values):
 
 
 @pytest.mark.parametrize("seed", range(120))
-@pytest.mark.slow(sample=10, ci=3)
+@pytest.mark.slow
 def test_windows_equal_plain_python_wherever_their_events_are_aggregated(seed):
     draw = random.Random(seed)
     cls, (size, hop) = draw.choice([None, Floats, Ints]), draw.choice([(5, 5), (10, 5), (7, 3)])

@@ -74,7 +74,7 @@ def uploaded(device_at, at, monkeypatch):
     return [(each.start, each.n, each.mean, each.top) for each in windows], sum(sizes)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_map_and_a_window_at_the_device_send_a_twentieth(device_at, monkeypatch):
     (lent, few), (plain, many) = (
         uploaded(device_at, e, monkeypatch) for e in ("supplier", "atlanta")
@@ -105,7 +105,7 @@ def line(first="a", between="", last="z"):
     return line
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_each_event_meets_the_steps_of_one_revision(hub, device_at):
     hub.apply(line())
     got = hub.channel("last").subscribe(timeout=60)
@@ -141,7 +141,7 @@ def test_each_event_meets_the_steps_of_one_revision(hub, device_at):
     assert {each["marks"] for each in seen} == {"az", "bz", "cy", "dmx"}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_revision_of_several_steps_waits_for_an_idle_device(hub, device_at):
     hub.apply(line())
     got = hub.channel("last").subscribe(timeout=60)
@@ -156,7 +156,7 @@ def test_a_revision_of_several_steps_waits_for_an_idle_device(hub, device_at):
     assert next(iter(got)).content == {"marks": "by", "count": 2}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_switch_to_a_step_within_a_chain_misses_no_result(hub, device_at):
     hub.apply(line())
     hub.channel("last").subscribe()
@@ -175,7 +175,7 @@ def slow(reading):
     return reading
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_device_that_is_too_slow_hands_an_automatic_chain_back(hub, device_at, monkeypatch):
     always = property(lambda self: True, lambda self, value: None)
     monkeypatch.setattr("activebroker.directory.topology.derivation.Placement.is_automatic", always)

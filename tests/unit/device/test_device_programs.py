@@ -70,7 +70,7 @@ def test_a_state_names_no_code(tree):
 
 
 @pytest.mark.parametrize("case", list(all_cases()), ids=lambda case: case.name)
-@pytest.mark.slow(sample=40, ci=3)
+@pytest.mark.slow
 def test_a_filter_of_the_corpus_gives_the_brokers_results_or_stays_there(case):
     program, texts, expected = trial(case) or ("", [], [])
     made = json.loads(json.dumps(device["run"](program, texts), default=str))

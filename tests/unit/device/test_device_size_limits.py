@@ -77,7 +77,7 @@ class Padding(ab.FIFOFilter):
         self.forward({"count": self.count, "text": "x" * event.content["size"]})
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("large", [0, 2], ids=["first", "later"])
 def test_a_result_that_is_too_large_is_a_gap_and_costs_no_other(device_at, large):
     with served(max_body=20_000) as hub:

@@ -20,6 +20,8 @@ from activebroker.device.uplink import Uplink
 from activebroker.filters.source.chain import ChainRunner
 from activebroker.spool.uploads import Receipt, upload_in
 
+pytestmark = pytest.mark.fast
+
 STORED = Path(__file__).with_name("stored")
 
 
@@ -218,7 +220,7 @@ with ab.Fabric(["hub"], http=ab.Http("127.0.0.1:0", key=key)) as hub:
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("run_filters", [False, True])
 def test_a_spool_drains_while_another_program_keeps_its_disk_full(tmp_path, run_filters):
     (tmp_path / "disk").mkdir()

@@ -19,6 +19,8 @@ from activebroker.core.reuse import Reused
 from activebroker.device import downlink, subscription
 from activebroker.log.reuse import mark_reused
 
+pytestmark = pytest.mark.fast
+
 OWN = "pump = 'pump-7'"
 
 
@@ -116,7 +118,7 @@ def test_without_a_log_an_outage_and_a_restart_are_gaps(hub, device_at):
     assert caught[0].filename == __file__
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_subscription_waits_for_a_broker_and_for_its_channel(device_at, tmp_path):
     port = free_port()
     device = device_at(["http://127.0.0.1:1", f"http://127.0.0.1:{port}"])
@@ -134,7 +136,7 @@ def test_a_subscription_waits_for_a_broker_and_for_its_channel(device_at, tmp_pa
         assert numbers(got, 1) == [2]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "cause", "expected"),
     [("replaced", "log_closed", [3, 4, 5]), ("restored", "restored", [3, 4, 5]), ("none", "", [3])],
@@ -170,7 +172,7 @@ def test_a_channel_that_has_lost_its_log_continues_after_a_gap(hub, commands, de
         assert numbers(got, 1) == [1] and [gap.cause for gap in gaps] == ["consumer_away"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_away", [False, True])
 def test_retention_is_a_gap_only_for_a_device_that_was_away(
     hub, device_at, tmp_path, monkeypatch, is_away
@@ -234,7 +236,7 @@ def test_a_subscription_that_cannot_work_is_refused(hub, device_at, options, err
         device_at(hub.url).subscribe("levels", **options)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_token_gets_only_what_it_may_read_until_it_is_revoked(device_at, tmp_path):
     with served() as hub:
         (commands := hub.channel("commands", ab.Json)).log(tmp_path / "log", at="atlanta")

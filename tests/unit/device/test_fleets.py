@@ -46,7 +46,7 @@ def test_members_and_typed_subscriptions_share_the_flows_of_devices(hub, device_
         assert not [*narrow, *allowed]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_devices_with_more_tokens_than_a_port_serves_take_turns(hub, device_at, monkeypatch):
     monkeypatch.setattr(sessions, "MAX_MEMBERS", 2)
     got = hub.channel("readings", Reading).subscribe(timeout=20)

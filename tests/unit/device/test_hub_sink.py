@@ -37,7 +37,7 @@ def alarms(numbers):
     return [{"n": n, "text": "x" * 1000} for n in numbers]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_site_delivers_without_its_hub_which_then_gets_the_wanted_events_once(port):
     with ab.Fabric(["site"]) as site:
         sink, local = add_sink(site, port, supplier="oslo"), site.channel("alarms").subscribe()
@@ -95,7 +95,7 @@ def test_of_two_copies_of_a_site_one_keeps_its_events(port, tmp_path):
         assert lane.read(lane.published - 1, lane.published, 1)[0].text == '{"n":2}'
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_site_that_replaces_a_dead_one_waits_for_its_name(port, monkeypatch):
     with hub_at(port) as hub, client(hub.url) as http, ab.Fabric(["site"]) as site:
         got = hub.channel("alarms", ab.Json).subscribe(timeout=30)
@@ -131,7 +131,7 @@ def test_the_status_follows_the_hub_without_further_events(port):
             sink.close(discard=True)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_sink_that_is_discarded_while_it_waits_for_the_hub_frees_its_spool(port, monkeypatch):
     monkeypatch.setattr("activebroker.io.hub.PATIENCE", 100.0)
     monkeypatch.setattr("activebroker.io.hub.HANDOVER", 10.0)

@@ -15,7 +15,7 @@ from activebroker.io import hub as hub_sink
 from activebroker.io import hub_spool
 from activebroker.observe import report
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 
 
 class Scene:

@@ -32,7 +32,7 @@ def taken(subscription, count):
     return [(e.supplier, *e.content.values()) for e in islice(subscription, count)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("run_filters", [False, True])
 def test_small_devices_keep_name_spool_and_state(hub, device_at, run_filters):
     counted = hub.channel("readings").derive(Count, at="supplier")
@@ -66,7 +66,7 @@ def test_small_devices_keep_name_spool_and_state(hub, device_at, run_filters):
     assert not counted.gaps()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_spooled_member_keeps_name_spool_and_state(hub, tmp_path):
     counted = hub.channel("readings").derive(Count, at="supplier")
     got, old = counted.subscribe(timeout=30), invite(hub)

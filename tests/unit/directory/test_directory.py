@@ -27,6 +27,8 @@ from activebroker.protocol.specs import Checkpoint
 from activebroker.protocol.status import NodeStatus, Status
 from derivation.protocol import Prepared, Refused, Started
 
+pytestmark = pytest.mark.fast
+
 
 @pytest.fixture
 def bench() -> Whole:

@@ -21,6 +21,8 @@ from activebroker.protocol.requests import (
 from activebroker.protocol.specs import Member
 from activebroker.protocol.versions import PROTOCOL_VERSION
 
+pytestmark = pytest.mark.fast
+
 SILENT = DeadlineExceeded("no answer")
 
 

@@ -61,7 +61,7 @@ def test_every_fragment_has_a_case():
     ("text", "size"),
     [
         ("Deduplicate(", FEW),
-        *(pytest.param(text, MANY, marks=pytest.mark.slow(ci=True)) for text in cases.RUN),
+        *(pytest.param(text, MANY, marks=pytest.mark.slow) for text in cases.RUN),
     ],
 )
 def test_a_fragment_gives_its_results(text, size, fabric, tmp_path):
@@ -70,7 +70,7 @@ def test_a_fragment_gives_its_results(text, size, fabric, tmp_path):
 
 
 @pytest.mark.spark
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("text", cases.ON_SPARK)
 def test_a_fragment_gives_its_results_on_spark(text, fabric, tmp_path):
@@ -78,7 +78,7 @@ def test_a_fragment_gives_its_results_on_spark(text, fabric, tmp_path):
     run_snippet(cases.PRELUDE + cases.FLIGHTS + program, tmp_path, fabric=fabric, N=MANY)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("text", DECLARED, ids=lambda text: text[:60])
 def test_the_connectors_of_a_fragment_take_its_options(text, fabric, tmp_path):
     def declare(recorder):

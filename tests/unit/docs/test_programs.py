@@ -10,15 +10,17 @@ from pathlib import Path
 import pytest
 from snippets_for_tests import DOCS, PROGRAM, WITH_SERVER, run_snippet
 
+pytestmark = pytest.mark.fast
+
 PAGES = sorted(DOCS.rglob("*.md"))
 RUN_ELSEWHERE = [test for page in PAGES for test, *_ in WITH_SERVER.findall(page.read_text())]
 
 
 def marks_of(page: Path, program: str) -> list[pytest.MarkDecorator]:
     if page.stem.startswith("spark"):
-        whole_jobs = [pytest.mark.slow(ci=True)] * (page.stem == "spark-pipelines")
+        whole_jobs = [pytest.mark.slow] * (page.stem == "spark-pipelines")
         return [pytest.mark.spark, pytest.mark.timeout(300), *whole_jobs]
-    return [pytest.mark.slow(ci=True)] if "sklearn" in program else []  # its import takes seconds
+    return [pytest.mark.slow] if "sklearn" in program else []  # its import takes seconds
 
 
 PROGRAMS = [

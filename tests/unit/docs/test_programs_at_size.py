@@ -57,7 +57,7 @@ def results_of(program, copies, folder):
     return count
 
 
-@pytest.mark.slow(ci=5)
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_the_results_of_a_program_grow_with_its_input(program, tmp_path):
@@ -66,7 +66,7 @@ def test_the_results_of_a_program_grow_with_its_input(program, tmp_path):
     assert one and found == one + (two - one) * (copies - 1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_program_of_the_tutorial_reads_a_large_file(tmp_path):
     page, rows = (DOCS / "start" / "tutorial.md").read_text(), 500_000

@@ -18,6 +18,8 @@ from tools.reference.api import render
 from tools.reference.commands import commands
 from tools.reference.docstrings import DOCS, markdown
 
+pytestmark = pytest.mark.fast
+
 REMEDY = "run `uv run python -m tools.reference`"
 PUBLIC = [
     *(f"activebroker{part}" for part in ("", ".aio", ".testing", ".spark", ".io", ".log")),

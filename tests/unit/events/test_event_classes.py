@@ -29,6 +29,8 @@ from activebroker.events import (
     load,
 )
 
+pytestmark = pytest.mark.fast
+
 T = TypeVar("T")
 
 

@@ -76,7 +76,7 @@ def instant(value):
     return value.astimezone(UTC) if isinstance(value, datetime) and value.tzinfo else value
 
 
-@pytest.mark.slow(sample=18, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("optional", [False, True])
 @settings(max_examples=share(40))

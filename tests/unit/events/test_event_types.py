@@ -17,6 +17,8 @@ import pytest
 from activebroker.core.errors import EventTypeError
 from activebroker.events import ANY, EventType, Precision, Shape, Zone
 
+pytestmark = pytest.mark.fast
+
 
 class Status(Enum):
     OK = 0

@@ -27,6 +27,8 @@ from activebroker.events import (
     load,
 )
 
+pytestmark = pytest.mark.fast
+
 
 class Status(Enum):
     OK = 0

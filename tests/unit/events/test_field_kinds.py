@@ -82,7 +82,7 @@ def classes(value):
     return type(value), value
 
 
-@pytest.mark.slow(sample=16, ci=11)
+@pytest.mark.slow
 @pytest.mark.parametrize(("annotation", "values"), KINDS, ids=[str(a) for a, _ in KINDS])
 @settings(max_examples=12)
 @given(data=st.data())

@@ -34,7 +34,7 @@ PATHS = [("a",), ("b",), ("c",), ("a", "a"), ("a", "b"), ("b", "a", "b"), ("a.b"
 
 
 def seeds(test):
-    return pytest.mark.slow(sample=6, ci=2)(pytest.mark.parametrize("seed", range(29))(test))
+    return pytest.mark.slow(pytest.mark.parametrize("seed", range(29))(test))
 
 
 def drawn_texts(rng):

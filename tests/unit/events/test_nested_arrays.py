@@ -22,6 +22,8 @@ from activebroker.records.plain import plain
 from activebroker.spark_engine.jobs.columns import carried, readable, reshape
 from activebroker.testing import run_filter
 
+pytestmark = pytest.mark.fast
+
 DTYPES = "bool", "uint8", "int32", "uint64", "float16", "float64", "complex64", "complex128"
 
 
@@ -64,7 +66,7 @@ def samples(draw):
     return type_with(*dims, dtype=dtype), values
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(samples())
 def test_any_array_comes_back_bit_for_bit(sample):
@@ -151,7 +153,7 @@ def test_they_pass_a_filter_and_a_log(fabric, tmp_path):
         assert comparable(event.content for event in got) == comparable(SCANS)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["jsonl", "parquet", "csv"])
 def test_they_pass_files(fabric, tmp_path, format):
     path = tmp_path / f"scans.{format}"
@@ -169,7 +171,7 @@ def test_they_pass_files(fabric, tmp_path, format):
     assert comparable(event.content for event in events) == comparable(SCANS)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_they_pass_http():
     row = {"number": 0, "points": [[1.0, 2.0, 0.5]], "waves": [[{"real": 0.5, "imag": -1.0}]]}
     with embedded() as fabric, client(fabric.url) as http:

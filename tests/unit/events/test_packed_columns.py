@@ -138,7 +138,7 @@ def published(annotation: Any, column: Any) -> list[Any]:
     return [content.x for batch in batches for content in batch.contents()]
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_values_come_out_as_they_are_meant(kind: str, form: Any) -> None:
@@ -147,7 +147,7 @@ def test_values_come_out_as_they_are_meant(kind: str, form: Any) -> None:
     assert published(annotation | None, form(column, False)) == [second, first]
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_null_is_found_wherever_it_hides(kind: str, form: Any) -> None:
@@ -157,7 +157,7 @@ def test_a_null_is_found_wherever_it_hides(kind: str, form: Any) -> None:
         published(annotation, form(column, True))
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS[:3])
 @pytest.mark.parametrize("kind", ["int", "str", "str view"])
 def test_so_it_is_inside_lists_and_structs(kind: str, form: Any) -> None:
@@ -179,7 +179,7 @@ def test_so_it_is_inside_lists_and_structs(kind: str, form: Any) -> None:
             assert published(inner, struct) == [inner(second), inner(first)]
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "column",
     [

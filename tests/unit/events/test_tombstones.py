@@ -17,6 +17,8 @@ from activebroker.events.versions import as_version
 from activebroker.log.runs import joined
 from activebroker.spark_engine.jobs.rows import Layout
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Customer:

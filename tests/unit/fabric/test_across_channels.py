@@ -18,6 +18,8 @@ from activebroker.core import errors
 from activebroker.fabric import serve
 from activebroker.fabric.session import reconnect
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass
 class Reading:

@@ -52,7 +52,7 @@ def take(events, count=None):
     return [(e.content.start, *astuple(e.content)[3:]) for e in islice(events, count)]
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @FORMS
 def test_aggregates_come_and_go(partial, place):
     with ab.Fabric(BROKERS) as fabric:

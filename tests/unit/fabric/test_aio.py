@@ -27,6 +27,8 @@ from activebroker.core.errors import (
 from activebroker.fabric.subscription import TURN
 from activebroker.runtime.condition import TOGETHER
 
+pytestmark = pytest.mark.fast
+
 Main = Callable[[aio.Fabric], Coroutine[Any, Any, None]]
 
 
@@ -110,7 +112,7 @@ def test_a_whole_program() -> None:
     run(whole_program, "atlanta", "dallas")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_so_it_runs_with_brokers_in_processes_of_their_own(brokers: Brokers) -> None:
     async def main() -> None:
         fabric = await aio.connect(brokers.address, brokers.key)
@@ -162,7 +164,7 @@ def test_what_is_not_there_is_said() -> None:
 # --- threads ----------------------------------------------------------------------------------
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_waiting_takes_no_thread_and_the_loop_is_woken_once_for_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -8,6 +8,8 @@ import pytest
 import activebroker as ab
 from activebroker.windows import Aggregate, Count, Tumbling
 
+pytestmark = pytest.mark.fast
+
 COUNT, SUPPLIERS = 1200, "abc"
 
 
@@ -43,7 +45,7 @@ def publish(channel, cards):
     channel.close()
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Aligned, Reminding])
 @pytest.mark.parametrize("cards", [1, 30, 31])
 def test_each_key_and_each_supplier_keep_their_order(fabric, filter, cards):

@@ -326,7 +326,7 @@ WAYS = [
 each_way = pytest.mark.parametrize("way", WAYS, ids=lambda way: way.__name__)
 
 
-@pytest.mark.slow(sample=9, ci=3)
+@pytest.mark.slow
 @each_way
 @expects_gaps("state_unsaved")
 def test_a_lone_surrogate_ends_no_node(way):

@@ -124,7 +124,7 @@ def take(events, count):
     return [event.content.n for event in islice(events, count)]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("below_a_filter", [False, True])
 @pytest.mark.parametrize("at", ["supplier", "atlanta", ["atlanta", "dallas"]], ids=str)
 def test_concurrency_is_reached_before_any_call_has_ended(orders, service, at, below_a_filter):
@@ -140,7 +140,7 @@ def test_concurrency_is_reached_before_any_call_has_ended(orders, service, at, b
         assert take(events, 80) == service.calls == list(range(80))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Approve, Numbers])
 def test_moves_and_upgrades_repeat_no_call(orders, service, filter):
     service.answers.set()

@@ -31,7 +31,7 @@ class Lookup(ab.FIFOFilter):
             super().enqueue(event)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("places", [("a", "b"), ("supplier", "a"), ("a", "supplier", "b")])
 def test_a_move_hands_the_backlog_over(places, tmp_path):
     with ab.Fabric(brokers=["a", "b"]) as fabric:

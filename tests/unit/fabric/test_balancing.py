@@ -14,6 +14,8 @@ from activebroker.core.errors import Closed
 from derivation.balance import BrokerLoad, Decision
 from derivation.split import MoveTo
 
+pytestmark = pytest.mark.fast
+
 PERIOD = 0.01  # seconds
 
 
@@ -186,7 +188,7 @@ class Weighed:
         return self.balance.decide(now, list(map(weighed, brokers)))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_key_groups_are_spread_and_gathered_again(fabric: ab.Fabric, channel: ab.Channel) -> None:
     counts = channel.derive(CountEach, at=["atlanta"], groups=4, name="counts")
     policy, rounds = Weighed(0.3), 0
@@ -224,7 +226,7 @@ def test_a_merger_counts_for_its_broker_and_stays(fabric: ab.Fabric, channel: ab
     ]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_parent_of_a_partitioned_filter_moves(fabric: ab.Fabric, channel: ab.Channel) -> None:
     first = channel.derive(Count, at="atlanta", name="first")
     counts = first.derive(CountEach, at=["atlanta"], groups=2, name="counts")

@@ -9,7 +9,7 @@ import activebroker as ab
 from activebroker.core.errors import FilterStopped
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 def test_it_ends_the_channel_of_the_filter_that_should_have_it(
     anywhere: ab.Fabric, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -59,7 +59,7 @@ GOOD = [number for number in range(1009) if number != 753]
 LOST = ("S", 753, "Checked(number=753)", "ValueError: not that one")
 
 
-@pytest.mark.slow(sample=9, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta"])
 def test_a_row_that_cannot_be_decoded_is_counted_where_its_filter_runs(
     anywhere: ab.Fabric, at: str
@@ -88,7 +88,7 @@ class Local:
     """Of a module that no broker has."""
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_object_whose_class_is_not_at_the_broker_is_lost_alone(joined: ab.Fabric) -> None:
     channel = joined.channel("objects", object)
     passed = channel.derive(lambda content: hash(content) >= 0, at="dallas")

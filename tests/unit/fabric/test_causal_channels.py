@@ -16,6 +16,8 @@ from activebroker.directory.topology.names import check_place
 from activebroker.events import ANY, describe
 from activebroker.shipping.system_envelopes import pack_sequencer
 
+pytestmark = pytest.mark.fast
+
 PATIENCE = 60.0
 
 

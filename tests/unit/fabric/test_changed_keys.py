@@ -122,6 +122,7 @@ def test_an_upgrade_of_other_code_does_not(visits, old, new):
     assert derived.upgrade(new)
 
 
+@pytest.mark.fast
 def test_a_warning_that_is_an_error_leaves_the_filter_as_it_was(visits):
     derived = visits.derive(Tally)
     with derived.subscribe() as results, visits.supplier() as web, warnings.catch_warnings():

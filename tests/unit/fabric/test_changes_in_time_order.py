@@ -29,7 +29,7 @@ class Above(ab.KeyedFilter):
             super().enqueue(event)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", ["atlanta", "dallas"]])
 @expects_gaps("filter_changed")
 def test_another_predicate_for_waiting_events_is_reported(fabric, at):
@@ -88,7 +88,7 @@ def test_the_where_under_which_an_event_came_decides_on_it(fabric, monkeypatch, 
         assert [(event.content.n, event.content.sum) for event in events] == [(6, 222)] * 2
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_key_groups_keep_the_old_where_until_their_partitioner_has_the_new_one(fabric):
     def window(level):
         return Aggregate(Tumbling(10), key="site", time="at", where=f"level = {level}", n=Count())
@@ -119,7 +119,7 @@ class Expiring(Above):
     ttl = 1
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("filter", "span"), [(Above, (3, 3)), (Expiring, (0, 1))])
 def test_other_consumers_are_told_what_a_switch_puts_out_of_order(fabric, filter, span):
     readings = fabric.channel("readings", Reading)
@@ -144,7 +144,7 @@ class MarksEven(Above):
             super().enqueue(event.replace(Reading("new", event.content.at, 2)))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", ["atlanta", "dallas"]])
 def test_new_code_with_the_same_predicate_begins_at_the_watermark(fabric, at):
     readings = fabric.channel("readings", Reading)

@@ -200,7 +200,7 @@ def test_each_reader_gets_its_own_version(order: list[str], times: int, fabric: 
     }
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta"])
 def test_a_filter_decides_on_its_own_version(at: str, fabric: ab.Fabric) -> None:
     """Whatever its predicate is over, and wherever that and the filter are."""
@@ -223,7 +223,7 @@ def test_a_filter_decides_on_its_own_version(at: str, fabric: ab.Fabric) -> None
         assert not list(channel.errors)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", ["first", "third"])
 def test_a_filter_moves_amid_events_of_all_versions(reader: str, fabric: ab.Fabric) -> None:
     channels = {version: fabric.channel("quotes", cls) for version, cls in ALL.items()}
@@ -310,7 +310,7 @@ def _other(**fields: Any) -> Callable[[], type]:
     return lambda: dataclasses.make_dataclass("Quote", [(n, *f) for n, f in fields.items()])
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cls", "why"),
     [

@@ -266,7 +266,7 @@ def test_an_error_in_the_block_is_not_hidden_by_the_close() -> None:
         raise ZeroDivisionError
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_program_that_closes_nothing_ends_by_itself() -> None:
     program = """
 import activebroker as ab

@@ -33,6 +33,8 @@ from activebroker.node.flows.partitions import partition_of, partitions_of
 from activebroker.observe.report import report
 from activebroker.observe.tables import tables
 
+pytestmark = pytest.mark.fast
+
 # ruff: noqa: F811
 
 
@@ -46,7 +48,7 @@ def impatient(monkeypatch):
     monkeypatch.setattr(groups, "ASSIGNMENT_TIMEOUT", 0.01)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [None, "account", ("account", "n")])
 def test_members_share_the_events_and_keep_the_order_of_each_key(fabric, orders, key):
     seen = [], []
@@ -66,7 +68,7 @@ def test_members_share_the_events_and_keep_the_order_of_each_key(fabric, orders,
     assert rest(orders, "books", key=key) == []
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_members_come_and_go_while_events_flow_and_nothing_is_repeated(orders):
     seen, stop, count = [], threading.Event(), 0
 

@@ -45,7 +45,7 @@ def error_of(fabric, type, filter):
     return letter.error
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("type", "filter", "hint"),
     [

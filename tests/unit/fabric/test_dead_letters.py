@@ -17,6 +17,8 @@ from activebroker.core.limits import MAX_DEAD_LETTER_EVENT_BYTES
 from activebroker.observe.report import report
 from activebroker.observe.tables import tables
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Order:
@@ -120,7 +122,7 @@ def test_a_letter_has_its_event_and_is_plain_data(fabric, orders):
     assert (errors.read(after=1), errors.read(after=2)) == ([second], [])
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])
 @pytest.mark.parametrize("filter", [Total, SavedTotal])
 def test_a_replayed_event_meets_the_state_of_its_supplier(orders, filter, at):

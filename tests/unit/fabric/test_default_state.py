@@ -62,6 +62,7 @@ def place_of(fabric, channel):
     return next(e["at"] for e in fabric.status()["channels"] if e["name"] == channel.name)
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("filter", "at", "balances"),
     [
@@ -140,6 +141,7 @@ def test_a_shared_keyed_filter_is_refused_at_the_suppliers_with_the_remedy(fabri
         payments.derive(Balance).move(to="supplier")
 
 
+@pytest.mark.fast
 def test_only_a_filter_with_state_leaves_the_suppliers(fabric):
     payments = fabric.channel("payments", ab.Json)
     large = payments.filter(lambda payment: payment["cents"] > 50)
@@ -191,7 +193,7 @@ def read(fabric, path, steps, records, results, name=None):
     return [each["cents"] if isinstance(each, dict) else each.cents for each in found]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("brokers", [[], ["atlanta"]])
 @pytest.mark.parametrize("steps", [days, behind_a_map])
 def test_a_resumed_source_feeds_the_state_that_it_has_left(tmp_path, steps, brokers):
@@ -324,7 +326,7 @@ def test_a_state_ends_when_a_run_has_fed_its_channel_only_to_other_filters(tmp_p
     assert run() == {"payments.Total"}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "source", "second"),
     [("shop", None, [507]), (None, "sales-in", [507]), (None, None, [500, 507])],

@@ -40,7 +40,7 @@ def fabric():
         yield made
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sums", None])
 def test_a_script_with_upgrades_changes_nothing_the_second_time(fabric, name):
     numbers = fabric.channel("numbers", Number)

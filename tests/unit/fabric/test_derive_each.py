@@ -89,7 +89,7 @@ def check(channel: ab.Channel, events: Iterable[ab.Event], *asked: Any) -> None:
     assert {(each.seq, each.filter) for each in channel.errors} <= set(failures)  # samples
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta"])
 @pytest.mark.parametrize("type_", [Quote, object])
 def test_as_plain_python_does(fabric: ab.Fabric, at: str, type_: type) -> None:
@@ -115,7 +115,7 @@ def test_detection_rules(fabric: ab.Fabric) -> None:
         check(alerts, events, rules, logs)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_they_move_together_with_their_states(anywhere: ab.Fabric) -> None:
     channel = anywhere.channel("quotes of many filters", Quote)
     each = channel.derive_each(FILTERS)

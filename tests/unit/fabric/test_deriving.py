@@ -18,6 +18,8 @@ from trading_for_tests import (
 import activebroker as ab
 from activebroker import Event, FIFOFilter
 
+pytestmark = pytest.mark.fast
+
 PLACES = ["supplier", "consumer", "atlanta"]
 
 
@@ -66,7 +68,7 @@ def channel(fabric: ab.Fabric) -> ab.Channel:
     return fabric.channel("trades", Trade)
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", PLACES)
 @pytest.mark.parametrize(
     "given",
@@ -122,7 +124,7 @@ def test_on_idle_runs_when_nothing_comes(channel: ab.Channel, at: str) -> None:
             assert next(iter(events)).content.price == price
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "places",
     [

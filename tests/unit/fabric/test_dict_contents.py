@@ -32,7 +32,7 @@ def numbers(subscription):
     return [event.content["n"] for event in subscription]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "wanted"),
     [

@@ -14,7 +14,7 @@ from activebroker.directory.streams import ended_streams
 from activebroker.log.segments import numbers, read_header
 from activebroker.windows import Aggregate, Count, Tumbling
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 BRIEF = 6
 
 
@@ -104,7 +104,6 @@ def traces(fabric, home):
     return found + [name for name in header.offsets if "brief" in name]
 
 
-@pytest.mark.slow(ci=3)
 @pytest.mark.parametrize("kind", STEPS)
 def test_nothing_is_kept_of_closed_suppliers(tmp_path, kind):
     got, count = [], 0

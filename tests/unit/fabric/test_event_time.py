@@ -61,7 +61,7 @@ def channel(fabric):
     return fabric.channel("hits", Hit)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("above", [None, "supplier", "dallas"])
 def test_a_shared_filter_follows_its_slowest_supplier(channel, above):
     parent = channel if above is None else channel.derive(lambda hit: hit.at >= 0, at=above)
@@ -226,7 +226,7 @@ def probe():
     return first.followed_by("round", lambda hit: hit.at % 10 == 0)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [probe, lambda: counted(10, key="page", last=Max("at"))])
 def test_on_several_brokers_and_across_moves_the_results_are_those_of_one(channel, make):
     rows = {name: [Hit(n * n % 7, n + k) for n in range(120)] for k, name in enumerate("ab")}

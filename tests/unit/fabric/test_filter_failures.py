@@ -100,7 +100,7 @@ def test_sys_exit_in_a_filter_ends_nothing(channel: ab.Channel) -> None:
     assert derived.errors.wait(1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_many_failures_are_all_counted(fabric: ab.Fabric, channel: ab.Channel) -> None:
     def never(trade: Trade) -> bool:
         return bool([][int(trade.price)])

@@ -16,6 +16,8 @@ from activebroker.directory.streams.gaps import with_gap
 from activebroker.protocol.gaps import MOST_RECORDS, GapFound, GapRecord
 from activebroker.protocol.requests import TellStory
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Order:

@@ -34,7 +34,7 @@ def fabric() -> Any:
         yield fabric
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["", 5, None, Trade, b"x", ["atlanta"]], ids=repr)
 @pytest.mark.parametrize("call", CALLS)
 def test_it_is_told(fabric: ab.Fabric, call: str, name: Any) -> None:

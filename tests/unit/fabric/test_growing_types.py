@@ -75,7 +75,7 @@ def test_a_reader_gets_what_its_class_can_hold_and_a_report_of_the_rest(reader, 
     assert sum(map(len, tables)) == sum(map(len, expected(cls).values()))
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [1, 40])  # a few events go as lists, many as columns
 @pytest.mark.parametrize(
     ("written", "read", "value"),
@@ -138,7 +138,7 @@ FUNCTIONS = [
 ]
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", "supplier", "consumer"])
 def test_a_filter_decides_on_its_own_version(at, fabric):
     channels = opened(fabric)
@@ -229,7 +229,7 @@ def test_a_filter_that_stops_has_the_events_before(fabric):
     assert taken == [3]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [["old", "new"], ["new", "old"]])
 def test_a_log_opens_with_each_version(order, tmp_path):
     for name in order:

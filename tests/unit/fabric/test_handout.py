@@ -93,7 +93,7 @@ class Consumers:
         return [[event.seq for event in events] for events in self.events]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("moves", [False, True])
 def test_order_holds_between_rounds_and_queues(moves, monkeypatch):
     draw, before = random.Random(1), sys.getswitchinterval()

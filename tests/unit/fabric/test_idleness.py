@@ -136,7 +136,7 @@ def customers(fabric):
 # --- unread input, back-pressure and outages ---------------------------------------------------
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("above", [None, "supplier", "dallas", "log"])
 def test_a_partition_whose_turn_has_not_come_is_not_idle(payments, above, tmp_path):
     source = Queued("a", "b", delay=IDLE)
@@ -256,7 +256,7 @@ def test_the_limit_does_not_hold_back_the_source_that_is_waited_for(payments):
 # --- parents and sources without suppliers -----------------------------------------------------
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("watermark", [ab.Watermark(), ab.Watermark(idle_timeout=IDLE)])
 def test_a_join_waits_for_the_first_supplier_of_each_parent(fabric, payments, customers, watermark):
     enrich = type("Enrich", (Enrich,), {"watermark": watermark})
@@ -327,7 +327,7 @@ def test_with_an_idle_timeout_it_is_reported_and_released_once(
         assert [each.content.at for each in islice(events, 1)] == [2]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["source", "filter"])
 def test_an_added_source_holds_the_watermark_whatever_the_timeout(
     fabric, payments, customers, monkeypatch, first
@@ -360,7 +360,7 @@ def test_a_source_without_input_holds_nothing(payments, tmp_path, how):
 # --- parents that a join never forwards --------------------------------------------------------
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("opens", ["before", "after", "never"])
 @pytest.mark.parametrize("between", [False, True])
 def test_a_window_below_a_join_does_not_wait_for_its_table(

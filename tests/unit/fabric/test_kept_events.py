@@ -235,7 +235,7 @@ def test_flush_waits_for_the_acknowledgement_no_longer_than_it_is_told(
             source.flush(0.1, acknowledged=True)
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("do", "error", "text"),
     [

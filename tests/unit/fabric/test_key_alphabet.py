@@ -55,7 +55,7 @@ def test_a_key_file_as_editors_save_it(file, form):
     assert keys.user_key() == OLD
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_whitespace_makes_no_other_key(monkeypatch):
     broker = serve("atlanta", "tcp://127.0.0.1:*", f" {OLD}\r\n")
     monkeypatch.setenv("ACTIVEBROKER_KEY", f"{OLD}\n")

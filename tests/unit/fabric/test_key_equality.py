@@ -35,7 +35,7 @@ class Visits(ab.KeyedFilter):
 """
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", PLACES)
 @pytest.mark.parametrize("key", ["Account(visit['id'])", "(1, Tier(visit['id'] + 1))"])
 def test_keys_of_the_users_classes_outlast_an_upgrade(fabric, tmp_path, monkeypatch, at, key):

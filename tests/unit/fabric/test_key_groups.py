@@ -100,7 +100,7 @@ def places(fabric, channel):
     return {each["name"]: each["at"] for each in status if each["name"] in groups}
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Counts, Sessions, Forgets, Twice])
 def test_output_and_failures_are_those_of_one_broker(fabric, filter):
     root = fabric.channel("clicks", Click)
@@ -138,6 +138,7 @@ def test_one_event_waits_for_no_other(fabric):
         assert next(iter(got)).content == (7, 1)
 
 
+@pytest.mark.fast
 def test_a_move_takes_only_the_key_groups_that_change_their_broker(fabric):
     root = fabric.channel("clicks", Click)
     one, many = root.derive(Sessions), root.derive(Sessions, at=BROKERS[:2], groups=6)
@@ -454,7 +455,7 @@ class Visit:
     share: float
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", ["user", "page", "share", ("page",), ("user", "share")])
 def test_a_key_has_one_group_whether_it_is_read_from_columns_or_objects(fabric, fields):
     class Visits(ab.KeyedFilter):
@@ -477,7 +478,7 @@ def test_a_key_has_one_group_whether_it_is_read_from_columns_or_objects(fabric, 
         assert seen(got) == seen(expected) != {}
 
 
-@pytest.mark.parametrize("groups", [4, pytest.param(100, marks=pytest.mark.slow(ci=True))])
+@pytest.mark.parametrize("groups", [4, pytest.param(100, marks=pytest.mark.slow)])
 def test_a_round_is_one_task_for_each_thread(fabric, monkeypatch, groups):
     root, tasks, begin = fabric.channel("clicks", Click), [], Strand.begin_round
     monkeypatch.setattr(Strand, "begin_round", lambda own: tasks.append(own.thread) or begin(own))

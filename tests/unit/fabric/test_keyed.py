@@ -8,6 +8,8 @@ from keyed_for_tests import batch, keyed, told
 
 import activebroker as ab
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Landed:

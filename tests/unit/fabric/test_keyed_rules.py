@@ -18,6 +18,8 @@ from activebroker.testing import Publish, check_snapshots, run_filter
 from activebroker.testing.harness import Harness
 from activebroker.testing.script import STAGE, Script
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass
 class Login:
@@ -134,7 +136,7 @@ def seen(events):
     return [(event.supplier, event.seq, event.content) for event in events]
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", SETS)
 def test_each_rule_equals_itself_alone(kind, seed):
@@ -148,7 +150,7 @@ def test_each_rule_equals_itself_alone(kind, seed):
         assert sorted(errors) == sorted((e.supplier, e.seq) for e in alone.errors), name
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [7, 2, 1000])
 @pytest.mark.parametrize("kind", SETS)
 def test_neither_batches_nor_restarts_change_the_output(kind, size):
@@ -174,7 +176,7 @@ def test_neither_batches_nor_restarts_change_the_output(kind, size):
     assert seen(events) == seen(run_filter(SETS[kind], steps).events)
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", SETS)
 def test_state_and_timers_outlast_moves_and_upgrades(fabric, kind):
     steps, rules = list(logins(5, "x")), SETS[kind]

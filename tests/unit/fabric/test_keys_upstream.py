@@ -50,7 +50,7 @@ def pushed(fabric, channel):
     return next(e for e in fabric.status()["channels"] if e["name"] == channel.name)["pushed_keys"]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "keys",
     [[1, 0, 2.5, -7, 2**63], ["1", "é", "", UUID(int=1)], [(1, "a")], "k\n1\n0042\n2.50\n-7\n"],
@@ -84,7 +84,7 @@ def test_keys_of_any_type(fabric, tmp_path, keys):
     assert forwarded[0] == forwarded[1] != [] and failed[0] == failed[1] != []
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["jsonl", "csv", "parquet"])
 def test_a_parser_builds_only_the_events_with_a_key(fabric, tmp_path, format, monkeypatch):
     def write(name, cards):
@@ -134,7 +134,7 @@ def test_a_table_with_too_many_rows_sends_no_keys(fabric, monkeypatch):
     assert "too many rows" in pushed(fabric, alerts)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["map", "async", "each", "upgraded", "chain"])
 def test_other_kinds_of_filter(fabric, kind):
     blocks, payments = fabric.channel("blocks", Payment), fabric.channel("payments", Payment)

@@ -70,7 +70,7 @@ def nested(levels, in_lists):
     return make_dataclass("Nested", [("x", annotation)])(value)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("in_lists", [True, False])
 def test_an_event_type_may_have_as_many_levels_as_can_be_sent(in_lists):
     content = nested(63, in_lists)

@@ -180,7 +180,7 @@ def held_up(tmp_path: Path) -> Iterator[Path]:
     file.unlink()
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("ends", ["close", "with", "with supplier", KeyboardInterrupt, SystemExit])
 def test_what_is_closed_amid_an_overdue_move_ends_in_time(
     ends: str | type[BaseException], held_up: Path, hasty: float
@@ -253,7 +253,7 @@ def test_so_does_it_in_asyncio(
 # --- when the fabric is gone ------------------------------------------------------------------
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("say", ["publish", "flush", "close", "with", "fabric.close"])
 @pytest.mark.parametrize("sent", [0, 7])
 def test_a_supplier_that_lost_its_fabric_says_what_was_not_acknowledged(

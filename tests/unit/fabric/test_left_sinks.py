@@ -36,7 +36,7 @@ def positive(rows):
     ("step", "discard"),
     [
         pytest.param(positive, False, marks=pytest.mark.slow),  # the fabric's close waits 10 s
-        pytest.param(lambda rows: rows, True, marks=pytest.mark.slow(ci=True)),
+        pytest.param(lambda rows: rows, True, marks=pytest.mark.slow),
     ],
 )
 def test_a_replaced_sink_gets_no_events_of_a_source(step, discard):
@@ -60,7 +60,7 @@ def test_a_replaced_sink_gets_no_events_of_a_source(step, discard):
     assert (numbers("old.jsonl"), numbers("new.jsonl")) == ([1], [2, 3])
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_supplier_is_refused_until_the_sink_is_added_again():
     with run() as (_, rows):
         rows.add_sink("out.jsonl")
@@ -74,7 +74,7 @@ def test_a_supplier_is_refused_until_the_sink_is_added_again():
     assert numbers("out.jsonl") == [3]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_sink_that_is_added_after_its_source_gets_all_events():
     for n in (1, 2):
         with run(n) as (_, rows):
@@ -84,7 +84,7 @@ def test_a_sink_that_is_added_after_its_source_gets_all_events():
     assert numbers("out.jsonl") == [1, 2]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_sinks_of_brokers_and_of_pipelines_continue():
     def copy(fabric):
         fabric.channel("rows", ab.Json).add_sink("pipeline.jsonl")
@@ -98,7 +98,7 @@ def test_sinks_of_brokers_and_of_pipelines_continue():
     assert numbers("broker.jsonl") == numbers("pipeline.jsonl") == [1]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_sink_of_dead_letters_waits_for_its_program():
     for n in (1, 2, 3):
         with run(n) as (_, rows):

@@ -23,6 +23,8 @@ from activebroker.runners.failures import late_events
 from activebroker.testing import run_pipeline
 from activebroker.windows import Aggregate, Count, Tumbling
 
+pytestmark = pytest.mark.fast
+
 SALES = [{"at": at, "note": f"sale {at}"} for at in (1, 200, 2)]
 
 
@@ -52,7 +54,7 @@ def small_limits(monkeypatch):
 
 @pytest.mark.parametrize("at", ["supplier", "a", ["a", "b"]], ids=str)
 @pytest.mark.parametrize("closed", ["channel", "sink", "fabric"])
-@pytest.mark.slow(sample=9, ci=2)
+@pytest.mark.slow
 def test_the_sink_has_all_letters_whatever_is_closed(path, at, closed):
     with ab.Fabric(["a", "b"]) as fabric:
         items = fabric.channel("items", Item)
@@ -69,7 +71,7 @@ def test_the_sink_has_all_letters_whatever_is_closed(path, at, closed):
 
 
 @pytest.mark.parametrize("partial", [False, True])
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_late_events_are_written_whole(path, partial):
     async def main():
         async with aio.open(ab.Fabric) as fabric:
@@ -90,7 +92,7 @@ def test_late_events_are_written_whole(path, partial):
 
 
 @pytest.mark.parametrize("partial", [False, True])
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_pipeline_writes_bad_records_and_late_events(tmp_path, path, partial):
     (tmp_path / "in.jsonl").write_text("\n".join([*map(json.dumps, SALES), "{oops\n"]))
 
@@ -111,7 +113,7 @@ def test_a_pipeline_writes_bad_records_and_late_events(tmp_path, path, partial):
     assert [each["content"] for each in records(tmp_path / "bad.jsonl")] == ["{oops"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_sink_outlasts_a_restart_a_discard_and_a_replaced_step(tmp_path, path):
     for run, output in enumerate([Item, Item, ab.Json]):
 
@@ -130,7 +132,7 @@ def test_the_sink_outlasts_a_restart_a_discard_and_a_replaced_step(tmp_path, pat
 
 
 @pytest.mark.parametrize("is_durable", [False, True])
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_closed_channel_keeps_more_than_its_limit_for_a_sink(
     tmp_path, path, small_limits, is_durable
 ):
@@ -150,7 +152,7 @@ def test_a_closed_channel_keeps_more_than_its_limit_for_a_sink(
 
 @pytest.mark.parametrize("is_early", [False, True])
 @expects_gaps("letters_dropped")
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_dropped_letters_are_a_gap(path, small_limits, monkeypatch, is_early):
     monkeypatch.setattr(dead_letter_store, "MOST_STORED_BYTES", 5000)  # one run overfills it
     with ab.Fabric() as fabric:
@@ -184,7 +186,7 @@ def test_a_withdrawn_letter_is_neither_written_nor_passed_over():
     assert [(e.number, e.supplier) for e in ledger.page(0, {}).letters] == [(2, "b"), (3, "a")]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_letters_of_a_flood_of_late_events_have_their_events(path, monkeypatch):
     monkeypatch.setattr(late_events, "FLOOD", 0)
     late = [{"at": 1, "n": n} for n in range(50)]

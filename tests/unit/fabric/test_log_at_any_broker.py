@@ -105,7 +105,7 @@ def stage(fabric):
     return next(e for e in report(fabric.status(), at=0).derivations if e.channel == "rows.log")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_all_kinds_of_readers_continue_across_moves_and_losses(three, url):
     fabric, brokers = three
     rows = fabric.channel("rows", Row)
@@ -167,7 +167,7 @@ def test_a_broker_that_loses_the_store_gives_the_log_up(fabric, rows, url, befor
     assert (stage(fabric).node, past(rows)) == ("dallas", [0])
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_status_tells_of_a_store_that_hangs(three, url, before, monkeypatch, tmp_path):
     for module in orders, store_log_processor:
         monkeypatch.setattr(module, "SLOW_STORE", 0.1)
@@ -344,7 +344,7 @@ def test_wrong_arguments_name_the_remedy(rows, url, tmp_path):
             rows.log(path, **options)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("events", [0, 3])
 def test_a_broker_without_the_mount_begins_no_second_log(three, url, tmp_path, monkeypatch, events):
     rows = three[0].channel("rows", Row)

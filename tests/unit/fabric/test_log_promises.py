@@ -66,7 +66,7 @@ def failing(monkeypatch):
     return failing
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("way", "call"),
     [("direct", "writev"), ("direct", "fdatasync"), ("relay", "writev"), ("causal", "writev")],
@@ -123,7 +123,7 @@ def test_closing_a_failed_log_releases_its_suppliers(fabric, tmp_path, failing, 
             list(events)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "filters", [(Twice, Twice, Twice), (Twice, lambda row: True, Twice)], ids=["same", "others"]
 )
@@ -141,7 +141,7 @@ def test_the_log_of_a_filter_that_begins_anew_has_all_its_output(fabric, tmp_pat
             made.close()
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("segment_bytes", [4096, 1 << 20])
 def test_a_sequence_number_is_looked_up_in_all_streams(fabric, tmp_path, segment_bytes):
     channel = fabric.channel("rows", Row)

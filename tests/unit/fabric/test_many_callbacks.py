@@ -28,7 +28,7 @@ def take(seen, count):
     return sorted(seen.get(timeout=60) for _ in range(count))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["where", "derive"])
 def test_a_tick_is_one_task_for_each_thread_however_many_subscribe(by, monkeypatch):
     seen, tasks, callers = queue.SimpleQueue(), [], []

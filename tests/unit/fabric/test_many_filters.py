@@ -74,7 +74,7 @@ def at(request: pytest.FixtureRequest) -> Iterator[str]:
     yield request.param
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 def test_what_one_filter_changes_no_other_sees(fabric: ab.Fabric, at: str) -> None:
     contents = [{"n": n, "tags": ["b", "a"]} for n in range(40)]
     channel = fabric.channel("events", object)
@@ -100,7 +100,7 @@ def test_a_function_forwards_events_as_they_came(fabric: ab.Fabric, at: str) -> 
         assert [event.content for event in taken] == [{"n": n} for n in range(5)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_many_filters_take_few_threads(fabric: ab.Fabric) -> None:
     def above(limit: int) -> Callable[[Content], bool]:
         return lambda content: sorted([content["n"], limit])[0] == limit

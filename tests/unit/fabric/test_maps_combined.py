@@ -47,7 +47,7 @@ def awaited(function):
 both_ways = pytest.mark.parametrize("way", [lambda plain: plain, awaited], ids=["plain", "async"])
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @both_ways
 @pytest.mark.parametrize("misfit", ["no item", Item(2**70)])
 @pytest.mark.parametrize(("on_error", "ids"), [("skip", [0, 0, 2, 2]), ("stop", [0, 0])])
@@ -76,7 +76,7 @@ def test_one_item_of_a_flat_map_can_be_replayed_below_it(channel, way, fail):
         assert made.errors.replay() == 1 and contents(events, 1) == [Item(1)]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("later", [Item(1, 8), Item(1, -1)], ids=["changed", "deleted"])
 def test_a_join_keeps_the_key_that_a_table_gave(fabric, channel, later):
     left, right, rows = channel(), channel(), channel()
@@ -123,7 +123,7 @@ SELECTIONS = {
 }
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", SELECTIONS)
 def test_a_lookup_is_never_taken_for_an_exact_predicate(fabric, channel, kind):
     made = SELECTIONS[kind](fabric, items := channel(), ab.load_table([Item(3), Item(5)], "id"))

@@ -20,6 +20,8 @@ import activebroker as ab
 from activebroker import Event, FIFOFilter
 from activebroker.core.errors import InvalidFilter, MoveFailed, UnknownPlace
 
+pytestmark = pytest.mark.fast
+
 TOUR = ["atlanta", "consumer", "supplier", "dallas", "supplier", "atlanta", "dallas", "consumer"]
 
 
@@ -38,7 +40,7 @@ def place_of(fabric: ab.Fabric, channel: ab.Channel) -> tuple[str, list[str]]:
     return found["at"], [stage["node"] for stage in found["stages"]]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("start", ["supplier", "consumer", "atlanta"])
 def test_a_filter_tours_all_places(fabric: ab.Fabric, channel: ab.Channel, start: str) -> None:
     derived = channel.derive(Count, at=start)

@@ -36,6 +36,7 @@ CALLS = {
 }
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("call", CALLS)
 def test_a_long_name_is_refused(fabric, call):
     most, give = CALLS[call]

@@ -50,7 +50,7 @@ def selected(text, rows):
     return [at for at, holds in enumerate(found) if holds]
 
 
-@pytest.mark.slow(sample=9, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("repeats", [1, 100])
 @pytest.mark.parametrize("type", [Row, ab.Json])
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_a_topic_has_a_nested_field():
     assert template.topic({"user.id": 8, "user": {"id": 7}}) == "users/8"
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"at": ["a", "b"]}, {"partial": True}])
 def test_key_groups_and_partial_results_have_paths_and_units(options):
     place = {"at": options.pop("at", "a")} if "at" in options else {}
@@ -174,7 +174,7 @@ def test_key_groups_and_partial_results_have_paths_and_units(options):
     assert found == [(n, 200) for n in range(5)]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("partial", [False, True])
 @pytest.mark.parametrize("is_renamed", [False, True])
 def test_folds_cannot_change_places(fabric, is_renamed, partial):

@@ -166,6 +166,7 @@ def test_key_groups_get_what_they_want_after_an_upgrade_that_failed_half_way(fab
         assert {cents for _, cents in take(events)} == {8, 97}
 
 
+@pytest.mark.fast
 def test_a_partitioner_that_moves_after_half_an_upgrade_serves_both_versions(fabric):
     class Payments(ab.KeyedFilter):
         key, shared, least = "order", True, 0

@@ -16,6 +16,8 @@ from activebroker.matching.offers import Offer, either, overlaps
 from activebroker.windows import Aggregate, Count, Tumbling
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass
 class Reading:

@@ -79,6 +79,7 @@ def status(fabric, channel):
     return next(each for each in fabric.status()["channels"] if each["name"] == channel.name)
 
 
+@pytest.mark.fast
 def test_the_first_subscriber_gets_all_of_the_past_and_then_the_present(fabric, orders):
     desk = orders.supplier("desk")
     publish(desk, range(50))
@@ -244,7 +245,7 @@ def test_a_name_is_used_again_while_the_closed_filter_still_reads(orders):
     assert taken(old) == [n * (n + 1) for n in range(200)]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("since", "past", "at"),
     [(0, [1, 3, 10, 12], "disk"), ({"limits": 1}, [12], "other"), (None, [], "consumer")],
@@ -397,7 +398,7 @@ def outrun(tmp_path, fabric, filter, events):
     return totals
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_filter_whose_next_events_are_deleted_is_not_repaired(tmp_path):
     with ab.Fabric(["a"], data=tmp_path / "data") as fabric:
         totals = outrun(tmp_path, fabric, Divides, 30)
@@ -406,7 +407,7 @@ def test_a_filter_whose_next_events_are_deleted_is_not_repaired(tmp_path):
         assert [each.content.n for each in totals.subscribe(since=0, follow=False)] == [1]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_log_of_a_filter_that_retention_has_passed_is_not_taken_for_away(tmp_path):
     with ab.Fabric(["a"], data=tmp_path / "data") as fabric:
         totals = outrun(tmp_path, fabric, Blocks(tmp_path / "go"), 600)

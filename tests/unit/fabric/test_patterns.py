@@ -32,7 +32,7 @@ class Beyond(ab.FIFOFilter):
             super().enqueue(event)
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("at", ["supplier", "atlanta", "consumer"])
 @pytest.mark.parametrize(("filter", "right"), [(Slow, ["aa", "a\n"]), (Beyond, ["aa"])])

@@ -11,6 +11,8 @@ from activebroker.core.errors import ProtocolError
 from activebroker.node.flows.shared_batch import positions_of
 from activebroker.protocol.flows import Placement
 
+pytestmark = pytest.mark.fast
+
 # ruff: noqa: F811
 
 WHERES = {

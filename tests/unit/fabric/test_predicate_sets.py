@@ -21,6 +21,8 @@ from activebroker.protocol.orders import SetPredicate
 from activebroker.records.json_blocks import JsonLines
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 ROWS, WANTED = 1400, range(0, 1400, 20)
 
 
@@ -67,7 +69,7 @@ def publish(supplier, more=()):
     supplier.flush(acknowledged=True)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["direct", "relay", "filter"])
 @pytest.mark.parametrize("is_aligned", [False, True])
 def test_rules_reach_the_supplier(fabric, way, is_aligned):
@@ -86,7 +88,7 @@ def test_rules_reach_the_supplier(fabric, way, is_aligned):
     assert not alerts.errors
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_subscriptions_pass_a_filter_which_still_gets_what_makes_it_raise(fabric):
     logins = fabric.channel("logins", Login)
     parent = logins.derive(lambda e: 1 / (e.n - 3) < 5, at="dallas")

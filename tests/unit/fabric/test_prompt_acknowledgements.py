@@ -55,7 +55,7 @@ WAYS = {
 }
 
 
-@pytest.mark.slow(sample=8, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("way", "before"),
     [*((way, "") for way in WAYS), ("chain", "relay"), ("chain", "sequencer"), ("chain", "move")],

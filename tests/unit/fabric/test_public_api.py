@@ -11,6 +11,8 @@ import activebroker as ab
 from activebroker.cli import app
 from activebroker.core import errors
 
+pytestmark = pytest.mark.fast
+
 
 def loaded_by(code):
     code += "\nimport sys; print(*sys.modules, file=sys.stderr)"
@@ -28,7 +30,7 @@ def test_a_client_does_not_load_the_directory():
     assert "activebroker.directory.directory" not in loaded_by("from activebroker import connect")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_operators_do_not_load_pandas():
     """Arrow loads it for its first array or scalar, which takes half a second."""
     assert "pandas" not in loaded_by("import activebroker.windows, activebroker.patterns")
@@ -55,7 +57,7 @@ def test_every_name_is_there():
         _ = ab.Fabrik
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_modules_of_a_lazy_package_are_its_attributes():
     loaded_by(
         "import activebroker.log as log\n"

@@ -13,6 +13,8 @@ from trading_for_tests import PATIENCE, Trade, by_supplier, prices, trades
 import activebroker as ab
 from activebroker.core.errors import DeadlineExceeded, EventRefused
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class BigTrade(Trade):

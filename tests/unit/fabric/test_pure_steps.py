@@ -25,6 +25,8 @@ from activebroker.shipping.packer import pack
 from activebroker.testing import run_filter
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Spectrum:
@@ -273,7 +275,7 @@ def drawn(rng, folder):
     return kind, path
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_no_wanted_result_of_a_drawn_function_is_lost(seed, tmp_path, monkeypatch):
     rng, spared = random.Random(seed), 0
@@ -375,7 +377,7 @@ def test_a_log_below_a_pure_flat_map_is_refused_outside_a_pipeline(fabric, tmp_p
         grids.log(str(tmp_path), at="atlanta")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "revisions",
     [("pure", "logged"), ("logged", "pure"), ("plain", "pure"), ("pure", "plain"), ("map", "pure")],

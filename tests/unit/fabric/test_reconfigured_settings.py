@@ -49,7 +49,7 @@ class Stream:
         return [event.content.n for event in islice(self.events, expected or len(times))]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Visits, Visits()], ids=["class", "instance"])
 @pytest.mark.parametrize("at", ["supplier", "atlanta", BROKERS], ids=str)
 def test_ttl_and_lateness_change_and_the_state_stays(fabric, filter, at):
@@ -84,7 +84,7 @@ def test_a_first_ttl_widens_the_predicate(fabric):
     assert stream.counts(900) == [2]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", BROKERS], ids=str)
 def test_max_keys_and_the_watermark_change(fabric, at):
     class Shared(Visits):
@@ -127,7 +127,7 @@ def test_a_wrong_setting_changes_nothing(fabric, values):
     assert stream.counts(0, 20) == [1, 1]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "partial"), [("atlanta", False), ("atlanta", True), (BROKERS, False)]
 )
@@ -139,7 +139,7 @@ def test_a_window_gets_more_lateness(fabric, at, partial):
     assert stream.counts(25, 15, 100, 200, expected=2) == [3, 1]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("partial", [False, True])
 def test_a_window_that_has_gained_an_aggregate_keeps_it(fabric, partial):
     options = {"key": "user", "time": "at", "partial": partial, "n": Count()}
@@ -166,7 +166,7 @@ class KeyedLarge(Large, ab.KeyedFilter):
     key = "user"
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "more", "at"),
     [

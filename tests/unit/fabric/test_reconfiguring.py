@@ -18,6 +18,8 @@ import activebroker as ab
 from activebroker import Event, FIFOFilter
 from activebroker.core.errors import FilterNotPicklable, InvalidFilter, ReconfigurationFailed
 
+pytestmark = pytest.mark.fast
+
 PLACES = ["supplier", "atlanta", "consumer"]
 
 
@@ -73,7 +75,7 @@ def explains(got: list[float], rests: list[int], count: int) -> bool:
     return not got
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", PLACES)
 @pytest.mark.parametrize("filter", [Every, CountEvery])
 def test_old_values_up_to_one_event_and_then_the_new_ones(
@@ -211,7 +213,7 @@ def test_what_cannot_be_reconfigured_is_told(channel: ab.Channel) -> None:
         channel.reconfigure(rest=1)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Every, CountEvery])
 @pytest.mark.parametrize("at", ["atlanta", "consumer"])
 def test_a_filter_behind_a_relay_is_reconfigured(

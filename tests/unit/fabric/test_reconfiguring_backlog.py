@@ -15,7 +15,7 @@ class Tag(ab.FIFOFilter):
         super().enqueue(event.replace(self.version))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["supplier", "causal"])
 def test_a_backlog_meets_the_old_values(fabric, order):
     channel = fabric.channel("blobs", object, order=order)

@@ -107,7 +107,7 @@ FILTERS = ["Typed", "Counted", "Based", "annotated"]
 AGAIN = pytest.mark.parametrize("again", [["quote"], ["base", "quote"], ["side", "base", "quote"]])
 
 
-@pytest.mark.slow(sample=6, ci=5)
+@pytest.mark.slow
 @AGAIN
 def test_a_filter_gets_what_its_own_code_means(
     again: list[str], notebook: Notebook, fabric: ab.Fabric

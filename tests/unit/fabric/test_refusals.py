@@ -25,6 +25,8 @@ from activebroker.core.errors import (
     Unreachable,
 )
 
+pytestmark = pytest.mark.fast
+
 KEY = "k" * 40
 
 

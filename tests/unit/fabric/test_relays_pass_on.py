@@ -44,7 +44,7 @@ CASES: dict[str, tuple[Any, Callable[[Any], object], list[Any], list[int], int]]
 }
 
 
-@pytest.mark.slow(sample=39, ci=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("at", ["dallas", "atlanta"])
 def test_what_a_predicate_cannot_decide_passes_a_relay(

@@ -26,6 +26,7 @@ def publish(shop, first, count):
     shop.flush(60)
 
 
+@pytest.mark.fast
 def test_letters_beyond_the_memory_come_back_without_a_data_directory():
     with ab.Fabric(["a"]) as fabric:
         orders = fabric.channel("orders", ab.Json)

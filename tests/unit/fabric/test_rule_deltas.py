@@ -56,7 +56,7 @@ def sent(monkeypatch):
     return sizes
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_command_sends_few_bytes_and_rules_keep_their_state(sent, tmp_path, monkeypatch):
     def write(name, n):
         (tmp_path / f"{name}.py").write_text(f"def rule(e): return e.get('word') == {word(n)!r}")
@@ -117,7 +117,7 @@ def test_a_damaged_delta_gives_no_other_code():
             assert delta.patched(outline, replace(whole, data=damaged), old) in (None, new)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_program_with_a_spool_upgrades(tmp_path):
     with (
         shell("atlanta") as hub,

@@ -11,6 +11,8 @@ from activebroker import aio
 from activebroker.core import errors
 from activebroker.matching import Interest
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Order:
@@ -152,7 +154,7 @@ def test_with_asyncio() -> None:
     assert asyncio.run(main()) == ["other/S"]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "error", "text"),
     [

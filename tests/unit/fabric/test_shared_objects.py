@@ -11,6 +11,8 @@ import activebroker as ab
 from activebroker.core.errors import FilterStopped, InvalidFilter
 from activebroker.filters.shared import Consistency
 
+pytestmark = pytest.mark.fast
+
 MODES: list[Consistency] = ["eventual", "sequential", "lease"]
 
 
@@ -31,7 +33,7 @@ def through(fabric: ab.Fabric, filter: object, *amounts: int) -> tuple[ab.Channe
         return derived, [event.content for event in events]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_each_update_counts_once_wherever_the_filter_is(fabric: ab.Fabric, mode: Any) -> None:
     class Total(ab.FIFOFilter):
@@ -74,7 +76,7 @@ def test_what_is_read_of_a_shared_object_is_no_constant(fabric: ab.Fabric) -> No
     assert got == [Sale(5), Sale(3)] and str(derived.extraction.predicate) == "TRUE"  # type: ignore[union-attr]
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("at", ["supplier", "atlanta"])
 def test_it_is_reconfigured_while_it_updates(fabric: ab.Fabric, mode: Any, at: str) -> None:

@@ -102,7 +102,7 @@ def through_a_rescale(channel, *suppliers):
         return sorted(published, key=lambda each: each.at), list(events)
 
 
-@pytest.mark.slow(sample=8, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("ordered", [True, False])
 @pytest.mark.parametrize("filter", [Totals, InOrder, Balances, BalancesInOrder])
 def test_each_key_has_one_total_for_all_suppliers(fabric, filter, ordered):
@@ -123,7 +123,7 @@ def interval_join(how, **options):
     return IntervalJoin(key=keys, time="at", between=(-1, 5), how=how, **options)
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["full", "inner", "left", "right"])
 def test_an_interval_join_finds_all_pairs(fabric, how):
     published, events = through_a_rescale(*derived(fabric, interval_join(how)))
@@ -140,7 +140,7 @@ def test_an_interval_join_finds_all_pairs(fabric, how):
     assert [event.seq for event in events] == list(range(len(pairs)))
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [InOrder, Totals, Balances, BalancesInOrder])
 def test_it_is_upgraded_and_reconfigured_and_its_dead_letters_return(fabric, filter):
     class Mended(filter):
@@ -163,7 +163,7 @@ def test_it_is_upgraded_and_reconfigured_and_its_dead_letters_return(fabric, fil
         assert not channel.errors
 
 
-@pytest.mark.slow(sample=6, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("fails_in", ["enqueue", "key"])
 @pytest.mark.parametrize(("is_shared", "field"), [(False, None), (True, None), (True, "at")])
 @pytest.mark.filterwarnings("ignore:The key of")
@@ -215,7 +215,7 @@ def test_time_advances_while_suppliers_are_idle(fabric, filter):
         assert [each.user for each in take(events, 4)] == [0, 1, 2, 3]
 
 
-@pytest.mark.slow(sample=3, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Totals, InOrder, BalancesInOrder])
 def test_a_window_below_it_waits_for_each_supplier_until_that_ends(fabric, filter):
     channel, (first, _), (second, cls) = derived(fabric, filter)

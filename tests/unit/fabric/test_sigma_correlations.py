@@ -25,6 +25,8 @@ from activebroker.rules.correlations import assemble, describe
 from activebroker.testing import Publish, check_snapshots, run_filter
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 START, SPAN = 1_700_000_000, 20
 DETECTIONS = {
     kind: Detection(
@@ -117,7 +119,7 @@ def matched(rules, contents):
     return named(result.events)
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [3, correlation.PERIOD])
 @pytest.mark.parametrize("disorder", [0, 8, 200])
 def test_all_types_agree_with_plain_python(disorder, period, monkeypatch):
@@ -150,7 +152,7 @@ def test_stored_rules_and_states_continue():
         assert [event.seq for event in rule._take()] == wanted
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_windows_continue_over_moves_and_upgrades(fabric):
     logs, contents = fabric.channel("correlated logs", ab.Json), entries(2, 200, 8)
     matches = logs.derive_each({"none": lambda e: e["kind"] == "y"}, at="dallas")
@@ -292,7 +294,7 @@ class Entry:
     size: int
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("type", [ab.Json, Entry, object])
 def test_matches_have_metadata_for_subscribers_and_sinks(fabric, type, tmp_path):
     logs = fabric.channel("logs", type)

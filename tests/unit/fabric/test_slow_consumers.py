@@ -203,7 +203,7 @@ def test_one_that_never_reads_is_cut_off_and_the_others_go_on(fabric: ab.Fabric)
         )
 
 
-@pytest.mark.slow(ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("when_slow", ["drop_oldest", "drop_newest", "disconnect"])
 def test_over_sockets_too_it_holds_up_nobody(
     when_slow: Any, brokers: Brokers, joined: ab.Fabric

@@ -122,6 +122,7 @@ def contents_of(cls: type) -> list:
     return [EventType.of(Row).convert(each) for each in ROWS] if cls is Row else ROWS
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("seed", range(3))
 def test_the_compiled_condition(in_sql, seed):
     draw, objects = random.Random(seed), contents_of(Row)
@@ -141,7 +142,7 @@ def number_of(content) -> int:
     return content.n if isinstance(content, Row) else content["n"]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [ab.Json, Row, Sparse, object])
 def test_subscriptions_groups_and_replays(in_sql, fabric, tmp_path, cls):
     draw, contents = random.Random(cls.__name__), contents_of(cls)
@@ -164,7 +165,7 @@ def test_subscriptions_groups_and_replays(in_sql, fabric, tmp_path, cls):
     assert not [text for text, events in readers[: len(texts)] if list(events)]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [ab.Json, Row, Sparse, object])
 def test_windows_and_their_aggregates(in_sql, cls):
     draw = random.Random(f"window {cls.__name__}")
@@ -263,6 +264,7 @@ def test_a_word_without_quotes_is_reported(fabric, cls, repeats, where, advice):
     assert (counts.contents, len(counts.errors)) == ([], 2)
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("where", "reports"),
     [("src = dst", 1), ("src = content['dst']", 0), ("dst IS NOT NULL AND src = dst", 0)],

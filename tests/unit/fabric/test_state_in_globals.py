@@ -135,6 +135,7 @@ async def is_new_later(event):
     return is_new(event)
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("filter", "name"),
     [
@@ -240,6 +241,7 @@ def test_any_function_has_one_state_through_failures_and_a_restart(tmp_path, fun
     assert totals == [100, 200, 300, 400]
 
 
+@pytest.mark.fast
 def test_the_variables_of_a_function_are_one_state_through_a_move_and_an_upgrade(fabric):
     logins = fabric.channel("logins", ab.Json)
     firsts = logins.map(new_hosts(""), at="atlanta")

@@ -13,6 +13,8 @@ from activebroker.node.stage.pieces.pace import WorkPace
 from activebroker.observe import hops, report
 from activebroker.windows import Aggregate, Count, Fold, Tumbling
 
+pytestmark = pytest.mark.fast
+
 ROWS = 600
 
 

@@ -65,6 +65,7 @@ class Doubled(Tally):
         self.forward((self.key, self.seen))
 
 
+@pytest.mark.fast
 def test_moves_parameters_and_upgrades_keep_every_key(fabric, snapshots):
     visits = fabric.channel("visits", Visit)
     tallies = visits.derive(Tally, at="atlanta")
@@ -127,7 +128,7 @@ def pipeline_of(filter, **options):
     return lambda fabric: fabric.channel("visits", Visit).derive(filter, name="tallies", **options)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["apply", "upgrade", "apply to key groups"])
 def test_the_old_version_runs_during_a_migration(fabric, started, monkeypatch, caplog, how):
     options = {"at": ["atlanta", "dallas"], "groups": 2} if "groups" in how else {"at": "atlanta"}
@@ -258,7 +259,7 @@ def test_silence_runs_the_timers_of_stored_keys(fabric, snapshots):
     assert any(snapshots)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_state_exceeds_the_memory_of_its_worker_and_survives_its_broker(tmp_path):
     class Keeping(ab.KeyedFilter):
         key, output, seen, needs = "user", object, 0, ab.Needs(memory=128 << 20)
@@ -359,7 +360,7 @@ def test_a_filter_stops_if_a_snapshot_cannot_read_its_store(fabric, unreadable, 
             list(events)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_it_is_then_repaired_from_the_checkpoint_before(snapshots, unreadable, tmp_path):
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
         visits = fabric.channel("visits", Visit)

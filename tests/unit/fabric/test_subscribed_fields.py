@@ -142,7 +142,7 @@ def safe_share(order: Order) -> Share:
     return Share(order.id)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_narrow_letters_survive_a_restart_and_wait_for_code_that_fits(tmp_path):
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
         orders = fabric.channel("orders", Order)
@@ -184,7 +184,7 @@ def results(events):
 PLACES = pytest.mark.parametrize("place", [{"at": "atlanta"}, {"at": BROKERS, "groups": 2}])
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @PLACES
 def test_an_added_aggregate_is_none_where_a_narrower_event_waited(orders, place):
     windows, shop = orders.derive(tens(n=Count()), **place), orders.supplier()
@@ -207,7 +207,7 @@ def is_dear(order):
     return int(hex(order["cents"] if isinstance(order, dict) else order.cents), 16) > 40
 
 
-@pytest.mark.slow(sample=8, ci=3)
+@pytest.mark.slow
 @PLACES
 @pytest.mark.parametrize("where", ["cents > 40", is_dear])
 def test_a_waiting_event_without_the_fields_of_a_new_where_keeps_the_old(orders, place, where):
@@ -268,7 +268,7 @@ def test_narrow_events_wait_in_a_checkpoint_or_at_their_supplier(tmp_path, parti
 
 @pytest.mark.parametrize(("fields", "version"), [(["id", "user.name"], 2), ("all", 1)])
 @pytest.mark.parametrize("filter", [ab.Map(share), tens(n=Count())], ids=["letter", "waiting"])
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_journal")
 def test_a_directory_with_narrow_events_has_a_newer_format(tmp_path, filter, fields, version):
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:

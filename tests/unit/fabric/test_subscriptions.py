@@ -13,6 +13,8 @@ from activebroker.core.errors import DeadlineExceeded
 from activebroker.events import Event
 from activebroker.runtime.threads.pool import THREADS
 
+pytestmark = pytest.mark.fast
+
 
 @pytest.fixture
 def channel(fabric: ab.Fabric) -> ab.Channel:

@@ -12,6 +12,8 @@ from activebroker.matching.selection import rows_for
 from activebroker.shipping.analysis.predicates import extraction_of
 from activebroker.shipping.filter_spec import FilterSpec
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Reading:

@@ -34,7 +34,7 @@ def write(path, items):
     return str(path)
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("follow", [False, True])
 def test_a_source_that_is_added_last_is_read_to_its_end_first(fabric, follow, tmp_path):
     prices, sales = fabric.channel("prices", Line), fabric.channel("sales", Line)
@@ -57,7 +57,7 @@ def test_a_lookup_in_the_program_has_what_was_just_written_to_a_followed_source(
         assert item in table
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", "supplier", ["atlanta", "dallas"]], ids=str)
 def test_an_upgrade_adds_and_replaces_tables(fabric, at):
     sales, options = fabric.channel("sales", Line), {"groups": 2} if isinstance(at, list) else {}
@@ -119,7 +119,7 @@ def test_a_silent_table_holds_no_window_below_its_reader(fabric):
     assert cents(events) == [9]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @places
 def test_closing_a_fabric_delivers_what_waits_for_a_table(at, tmp_path):
     path = tmp_path / "out.jsonl"

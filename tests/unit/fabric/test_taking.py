@@ -113,7 +113,7 @@ def of(batches: Iterable[Batch]) -> list[float]:
     return [price for batch in batches for price in batch.columns["price"].to_pylist()]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("singly", [True, False], ids=["singly", "in a batch"])
 @pytest.mark.parametrize("way", WAYS, ids=lambda way: way.__name__)
 def test_who_stops_takes_nothing_with_him(

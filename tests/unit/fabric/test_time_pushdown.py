@@ -94,7 +94,7 @@ def zones(rows, least=1):
     return [row for row in rows if row["zone"] >= least]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_relay_and_filters_serve_windows_with_different_times(fabric):
     channel, rows = fabric.channel("trips", Trip), trips()
     upper = channel.derive(lambda trip: trip.zone > 0, at="dallas")
@@ -172,7 +172,7 @@ def huge(trip: Trip) -> Huge:
     return Huge(trip.start, trip.fare, (8 - trip.zone) * 2**60)  # zone 0 overflows
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("function", "is_thinned"), [(ride, True), (huge, False)])
 def test_a_transform_gets_few_rows_unless_it_may_fail(fabric, function, is_thinned):
     channel, rows = fabric.channel("trips", Trip), trips()
@@ -184,7 +184,7 @@ def test_a_transform_gets_few_rows_unless_it_may_fail(fabric, function, is_thinn
     assert window.outcome() == expected(zones(rows))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("from_file", [False, True])
 def test_an_event_on_which_a_filter_of_json_raises_advances_no_time(fabric, tmp_path, from_file):
     channel, rows = fabric.channel("trips", ab.Json), trips()
@@ -244,7 +244,7 @@ def read(channel, path, records):
     return status["parsed"]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["trips.jsonl", "trips.csv"])
 def test_a_source_parses_few_records(fabric, tmp_path, name):
     channel, rows = fabric.channel("trips", Trip), trips()
@@ -258,7 +258,7 @@ def iso(time):
     return time and datetime.fromtimestamp(time, UTC).isoformat()
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("field", "spelled"),
     [

@@ -45,6 +45,7 @@ def sums(events):
     return [(event.content.start, event.content.n) for event in events]
 
 
+@pytest.mark.fast
 def test_a_union_ends_with_its_last_parent(local):
     parents = [local.channel(name, Play) for name in "abc"]
     with parents[0].union(*parents[1:], name="all").subscribe(timeout=20) as events:
@@ -177,7 +178,7 @@ def test_a_channel_joins_itself():
     assert [(each.left["id"], each.right["id"]) for each in pairs] == [(1, 1), (1, 2), (2, 3)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_union_resumes_without_its_closed_parent(tmp_path):
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
         a, b = fabric.channel("a", Play), fabric.channel("b", Play)
@@ -195,7 +196,7 @@ def test_a_union_resumes_without_its_closed_parent(tmp_path):
             assert sums(events) == [(0, 4)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_window_below_a_union_keeps_its_state_when_events_gain_a_field(local):
     def job(fabric, cls=Play):
         minutes(fabric.channel("a", cls).union(fabric.channel("b", cls)), name="sums")
@@ -212,7 +213,7 @@ def test_a_window_below_a_union_keeps_its_state_when_events_gain_a_field(local):
         assert sums(events) == [(0, 2)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_join_in_key_groups_outlives_a_parent(fabric):
     def job(fabric):
         sides = [minutes(fabric.channel(name, Play)) for name in "ab"]
@@ -228,7 +229,7 @@ def test_a_join_in_key_groups_outlives_a_parent(fabric):
         assert [event.content.start for event in events] == [0, 60]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_union_reads_logs(fabric, tmp_path):
     a, b = fabric.channel("a", Play), fabric.channel("b", Play)
     for parent in (a, b):
@@ -240,7 +241,7 @@ def test_a_union_reads_logs(fabric, tmp_path):
         assert sums(events) == [(0, 3), (60, 3)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_union_gets_all_events_after_one_parent_has_begun_to_repeat_them(local):
     def job(fabric, step=lambda a: a.filter(lambda play: play.n, name="first")):
         step(fabric.channel("a", Play)).union(fabric.channel("b", Play), name="both")

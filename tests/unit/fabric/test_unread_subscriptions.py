@@ -19,6 +19,8 @@ from activebroker.fabric.session import stall_detection as stalls
 from activebroker.runtime import Runtime
 from activebroker.runtime.publish import buffer as publishing
 
+pytestmark = pytest.mark.fast
+
 ROWS = 2000
 REMEDY = "own subscription to channel .* is not read. Read it in another thread"
 PATIENCE = 60.0
@@ -59,7 +61,7 @@ def wait_for_warning(caplog):
         time.sleep(0.005)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [None, "supplier", "a"])
 def test_a_channel_closes_before_its_events_are_read(blobs, at):
     mine = blobs if at is None else blobs.derive(lambda blob: blob.text != "", at=at)
@@ -110,7 +112,7 @@ def test_a_timeout_names_the_subscription_and_loses_nothing(blobs):
         assert count(events) == ROWS
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_slow_reader_gets_no_warning(blobs, caplog, monkeypatch):
     monkeypatch.setattr(stalls, "UNREAD_SUBSCRIPTION_TIMEOUT", 1.0)
     with blobs.subscribe(timeout=PATIENCE) as events, blobs.supplier() as supplier:
@@ -134,7 +136,7 @@ def loud(blob):
     return Blob(blob.text.upper())
 
 
-@pytest.mark.slow(sample=8, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wait", ["source", "sink", "other", "callback", "table", "upgrade", "errors", "begun"]
 )
@@ -178,7 +180,7 @@ def test_a_call_does_not_wait_for_the_subscription_that_is_read_next(blobs, larg
     assert read + count(events) == ROWS
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_task_waits_for_the_source_of_a_pipeline_before_it_reads(large_file):
     def shout(fabric):
         blobs = fabric.channel("blobs", Blob)
@@ -198,7 +200,7 @@ def test_a_task_waits_for_the_source_of_a_pipeline_before_it_reads(large_file):
     assert asyncio.run(program()) == ROWS
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_beyond_the_limit_a_wait_says_why_and_loses_nothing(blobs, large_file, monkeypatch):
     monkeypatch.setattr(unread_subscriptions, "MAX_UNREAD_BYTES", 6 << 20)
     with blobs.subscribe(timeout=PATIENCE) as events:
@@ -208,7 +210,7 @@ def test_beyond_the_limit_a_wait_says_why_and_loses_nothing(blobs, large_file, m
         assert [e.seq for _, e in zip(range(ROWS), events, strict=False)] == list(range(ROWS))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_reader_in_another_thread_keeps_its_back_pressure(blobs, large_file, caplog):
     held = []
 

@@ -14,6 +14,8 @@ import activebroker as ab
 from activebroker.filters.transforms.booleans import returns_boolean
 from activebroker.shipping import payload
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass
 class Public:

@@ -174,7 +174,7 @@ class Unloadable(Second):
     needed = Needed()
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", PLACES)
 @pytest.mark.parametrize(
     ("filter", "migrate", "says"),
@@ -292,7 +292,7 @@ def test_on_start_makes_new_attributes_and_what_cannot_be_copied(fabric):
     assert rig.came() == [Total(1, 11), Total(2, 11)]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", PLACES)
 def test_a_filter_in_step_becomes_one_that_counts_with_all_below_it(fabric, at, tmp_path):
     rig = Rig(fabric, Above, at)

@@ -8,6 +8,8 @@ import activebroker as ab
 from activebroker.core.errors import InvalidName, InvalidOption
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Parcel:
@@ -19,7 +21,7 @@ class Parcel:
 PARCELS = [Parcel(n, None if n % 7 == 0 else n / 2, [f"l{n % 3}", "x"][: n % 3]) for n in range(40)]
 
 
-@pytest.mark.slow(sample=15, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1, 40])  # as objects, and as columns
 @pytest.mark.parametrize("derived", [False, True])
 @pytest.mark.parametrize(

@@ -22,6 +22,8 @@ from activebroker.windows import (
     Tumbling,
 )
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Payment:

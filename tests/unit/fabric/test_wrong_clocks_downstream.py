@@ -27,7 +27,7 @@ class Restamped(ab.KeyedFilter):
         self.forward(Reading(event.content.pump, int(str(event.content.at))))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("between", [None, lambda e: Reading(e.pump, e.at + 0 * len(e.pump))])
 @pytest.mark.parametrize("place", [{"at": "atlanta"}, {"at": ["atlanta"], "groups": 2}])
 def test_a_window_below_an_opaque_filter_does_not_wait_for_a_wrong_clock(between, place):
@@ -47,7 +47,7 @@ def test_a_window_below_an_opaque_filter_does_not_wait_for_a_wrong_clock(between
             assert [letter.supplier for letter in restamped.errors] == ["bad"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_partial_window_below_an_opaque_filter_does_not_wait_for_a_wrong_clock():
     now = int(time.time()) // 10 * 10 - 30
     with ab.Fabric(["atlanta"]) as fabric:

@@ -87,7 +87,7 @@ def forget() -> None:
     STARTED.clear()
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("tool", TOOLS)
 @pytest.mark.parametrize("where", ["__init__", "on_start"])
 def test_what_cannot_be_pickled_is_made_anew_and_the_rest_goes_along(
@@ -209,7 +209,7 @@ class Nine(Numbered):
             super().enqueue(event)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 def test_a_lock_of_on_start_moves_with_a_filter(anywhere: ab.Fabric) -> None:
     channel = anywhere.channel("trades", Trade)
     supplier = channel.supplier("A")

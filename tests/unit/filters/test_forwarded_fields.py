@@ -44,7 +44,7 @@ def fabric():
         yield fabric
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Odd, Strict, Rising, awaited])
 def test_the_extraction_agrees_with_the_status(fabric, filter):
     orders = fabric.channel(filter.__name__, Order)

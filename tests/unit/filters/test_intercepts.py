@@ -13,6 +13,8 @@ from activebroker.filters import FIFOFilter, KeyedFilter
 from activebroker.filters.intercepts import INTERCEPTS, Flow, Interception, Subscribers
 from predicate_extract import FALSE, Predicate
 
+pytestmark = pytest.mark.fast
+
 
 class Told(FIFOFilter):
     """Forwards how often it was told."""

@@ -416,7 +416,7 @@ def parts(runner: KeyedRunner) -> list[bytes]:
     return found
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_snapshot_pickles_what_has_changed() -> None:
     runner = keyed(Counting, Reading)
     runner.run([batch([Reading(str(number)) for number in range(5000)])])

@@ -56,7 +56,7 @@ def test_a_stream_comes_to_what_the_model_comes_to(streams: dict[str, Any], chan
     assert lost == sum(model.lost for model in models.values())
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @given(STEPS, st.integers(1, 7))
 def test_a_stream_may_be_divided_by_key(steps: list[Any], size: int) -> None:
     events = stream(steps)

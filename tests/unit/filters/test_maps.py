@@ -18,6 +18,8 @@ from activebroker.events import type_of
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.testing import check_snapshots, run_filter
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Item:
@@ -104,7 +106,7 @@ def test_the_output_type(filter, output):
     assert FilterSpec.of(filter).output_type(type_of(Order)).cls is output
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "predicate"),
     [
@@ -279,7 +281,7 @@ def test_a_function_may_change_its_input(fabric, count):
     assert found == [[Order(2)] * count] * 2 + [[Order(1, None, [Item(1)])] * count]
 
 
-@pytest.mark.slow(sample=6, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "to"), [("supplier", "a"), ("a", "consumer"), (["a", "b"], ["b"])], ids=str
 )

@@ -15,7 +15,7 @@ def refuse(*_):
     raise AssertionError("only the filter's own code may call this")
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("base", [ab.FIFOFilter, ab.KeyedFilter])
 @pytest.mark.parametrize("value", [-1, refuse])
 def test_a_filter_with_these_names_runs_and_moves(fabric, base, value):

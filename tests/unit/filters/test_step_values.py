@@ -28,6 +28,8 @@ from activebroker.windows import (
     Tumbling,
 )
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass
 class Sale:
@@ -116,7 +118,7 @@ class First(ab.KeyedFilter):
             super().enqueue(event)
 
 
-@pytest.mark.parametrize("lines", [1, pytest.param(400, marks=pytest.mark.slow(ci=True))])
+@pytest.mark.parametrize("lines", [1, pytest.param(400, marks=pytest.mark.slow)])
 def test_each_step_takes_words(lines):
     def build(rows):
         words = rows.flat_map(lambda row: row["text"].split())
@@ -188,7 +190,7 @@ def test_an_item_is_as_sharp_as_an_attribute(test):
 
 
 @pytest.mark.parametrize("copies", [1, 200])
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_functions_of_items_give_what_python_gives(copies):
     conditions = [
         lambda w: hash(w["n"]) == 2,
@@ -250,7 +252,7 @@ def test_a_frame_stands_for_its_rows(make):
         run_filter(lambda row: True, make({"x": [1, np.inf]}))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_window_gains_and_loses_an_aggregate_above_steps_that_keep_its_rows():
     def version(**more):
         def shop(fabric):
@@ -282,7 +284,7 @@ def test_a_window_gains_and_loses_an_aggregate_above_steps_that_keep_its_rows():
             assert len(list(rows)) == 3
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("output", [None, object])
 def test_a_sink_with_columns_takes_words(tmp_path, output):
     with ab.Fabric() as fabric:

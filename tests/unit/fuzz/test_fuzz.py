@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from sizes_for_tests import guarding
+from sizes_for_tests import share
 
 HERE = Path(__file__).parent
 
@@ -27,17 +27,17 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("seed", range(rounds))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_batches(seed: int) -> None:
-    taken, _, of, _ = run("batches_for_tests.py", seed, guarding(5_000)).split()
+    taken, _, of, _ = run("batches_for_tests.py", seed, share(5_000)).split()
     assert 0 < int(taken) < int(of)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_frames(seed: int) -> None:
-    assert "good events" in run("frames_for_tests.py", seed, guarding(20_000))
+    assert "good events" in run("frames_for_tests.py", seed, share(20_000))
 
 
 @pytest.mark.slow
 def test_frames_of_an_invited_member(seed: int) -> None:
-    assert "good events" in run("frames_for_tests.py", seed, guarding(20_000), "invited")
+    assert "good events" in run("frames_for_tests.py", seed, share(20_000), "invited")

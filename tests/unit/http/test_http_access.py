@@ -68,7 +68,7 @@ def test_only_health_checks_and_assets_need_no_credential(http):
     assert public <= {"/", "/healthz", "/readyz", "/assets/{name}"}
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["none", "junk", "other key", "forged", "expired", "revoked"])
 def test_every_protected_route_refuses(fabric, http, monkeypatch, kind):
     monkeypatch.setattr(sessions, "NEWS", 0.01)
@@ -126,7 +126,7 @@ def test_roles_and_rights_hold_until_the_token_is_revoked(fabric):
     assert {"reader", "writer"} <= {each["member"] for each in refused}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_members_filter_never_runs_in_the_process_of_the_port(fabric):
     token = fabric.invite("author", role=["consumer", "supplier"], channels="own*")
 

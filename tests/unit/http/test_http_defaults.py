@@ -24,6 +24,7 @@ class Counts(ab.FIFOFilter):
         super().enqueue(event)
 
 
+@pytest.mark.fast
 def test_the_log_has_the_events_when_a_post_is_answered(fabric, http, tmp_path):
     orders = fabric.channel("logged by default", ab.Json)
     for id in range(20):
@@ -35,7 +36,7 @@ def test_the_log_has_the_events_when_a_post_is_answered(fabric, http, tmp_path):
     assert not answer.json()["acknowledged"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_posts_succeed_again_once_the_cause_of_a_loss_is_mended(tmp_path):
     port = ab.Http("127.0.0.1:0", key=KEY)
     with ab.Fabric(["a", "b"], data=tmp_path, http=port) as fabric, client(fabric.url) as http:

@@ -16,6 +16,8 @@ from activebroker.filters.detection import Detection
 from activebroker.http import messages, publisher, suppliers
 from predicate_extract import TRUE
 
+pytestmark = pytest.mark.fast
+
 NDJSON = {"Content-Type": "application/x-ndjson"}
 HOSTILE = '</script><b x="1">\r\n\ndata: {"a": 1}\n\nid: 99\u2028%s'
 
@@ -325,7 +327,7 @@ def flood(channel):
             shop.publish_batch([Order(n, 1, "x" * 1000) for n in range(first, first + 1000)], 10)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["drop_oldest", "disconnect", "log"])
 def test_a_client_that_does_not_read_stalls_no_supplier(http, channel, tmp_path, policy):
     if policy == "log":

@@ -111,7 +111,7 @@ def test_counters_outlive_suppliers_subscriptions_and_the_places_of_a_filter(fab
         assert after(each.name.removeprefix("activebroker_"), **each.labels) >= each.value
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_series_are_bounded_and_their_sums_exact_with_many_narrow_filters(monkeypatch):
     monkeypatch.setattr(totals, "MOST_MINOR", 5)
     with embedded(["atlanta"]) as fabric, client(fabric.url) as http, ExitStack() as stack:
@@ -187,7 +187,7 @@ def test_names_stay_text(fabric, http):
     assert all(each.name.startswith(("activebroker_", "process_")) for each in metrics.samples)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_slow_consumer_shows_as_back_pressure_and_as_an_old_checkpoint(fabric, http):
     texts = fabric.channel("texts", ab.Json)
     kept = texts.derive(lambda text: len(repr(text)) > 1, at="atlanta", name="kept")
@@ -309,7 +309,7 @@ def test_one_port_gives_what_has_no_port_and_another_takes_over(monkeypatch):
         assert Metrics(one)("published_events_total") is None
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_broker_is_healthy_without_its_fabric_and_gives_its_own_series():
     def health():
         return [stranger.get(each).status_code for each in ("/healthz", "/readyz")]

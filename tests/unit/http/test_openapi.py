@@ -36,7 +36,7 @@ def operations(fabric, http, tmp_path_factory):
     return [each.ok() for each in schema.get_all_operations()]
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", schemathesis.GenerationMode, ids=lambda mode: mode.value)
 def test_schemathesis_finds_no_server_error(fabric, operations, mode):
     for operation in operations:

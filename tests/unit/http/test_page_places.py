@@ -9,7 +9,7 @@ import activebroker as ab
 from activebroker.directory.placement.automatic import AutomaticPlacement
 from activebroker.http.views import watcher
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -260,7 +260,7 @@ def test_a_trace_names_the_hop_and_the_condition(http, orders):
     assert "No subscriber below" in unwanted["large"]["reason"]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("type", [Order, ab.Json])
 def test_a_trace_agrees_with_what_is_delivered(fabric, http, type):
     top = fabric.channel("top", type)

@@ -59,7 +59,7 @@ def test_routed_and_causal_channels_have_each_record_once_when_the_source_moves(
     assert written.written == ORDERS
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["reconfigure", "upgrade", "switch"])
 def test_a_change_widens_what_the_source_reads(fabric, change):
     system, channel = System(orders(20), ends=False), fabric.channel("orders", Order)

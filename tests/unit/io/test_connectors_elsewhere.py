@@ -33,7 +33,7 @@ def test_another_place_is_reported_until_it_has_moved(add, caplog):
     assert re.search(r"'kept' .* stays at 'a', although at='b'.*move\(to='b'\)", warning)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @KINDS
 @pytest.mark.parametrize("other", ["b", None])
 def test_without_a_name_the_first_one_is_named(add, caplog, other):

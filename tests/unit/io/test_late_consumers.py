@@ -64,6 +64,7 @@ def test_consumers_after_the_source_get_all_records(orders, file, tmp_path, pati
     assert column(tmp_path / "small.jsonl") == [0, 1, 2]
 
 
+@pytest.mark.fast
 def test_the_first_read_of_a_subscription_starts_the_source(orders, file, patient):
     orders.add_source(file)
     first = orders.subscribe(timeout=10)

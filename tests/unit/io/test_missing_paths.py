@@ -9,7 +9,7 @@ import activebroker as ab
 from activebroker.io.files import FileSource
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["data/bids.jsonl", "data/*.jsonl", "data/", "*/bids.jsonl"])
 def test_a_missing_path_is_reported_until_it_appears(tmp_path, path, caplog, monkeypatch):
     for name in ("EXPECTED", "LOOK"):

@@ -64,7 +64,7 @@ def read(fabric, type, path, **asked):
     return [e.content if type is ab.Json else asdict(e.content) for e in events], bad
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @FORMATS
 @pytest.mark.parametrize("type", [Order, ab.Json])
 @pytest.mark.parametrize("size", [3, 40])
@@ -144,7 +144,7 @@ def test_parquet_reads_more_columns_from_within_a_row_group(tmp_path):
     assert rest == records[len(first) :]
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("format", ["parquet", "jsonl"])
 def test_a_subscriber_comes_while_the_source_has_read_ahead(fabric, tmp_path, format):
     records = [asdict(Order(id, id, f"{id:02000}")) for id in range(8000)]

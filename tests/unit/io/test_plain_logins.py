@@ -16,6 +16,8 @@ from activebroker.io.url import BuiltInUrl
 from activebroker.io.webhook.client import Client
 from activebroker.io.webhook.sink import WebhookSink
 
+pytestmark = pytest.mark.fast
+
 FAR = "far.invalid"
 KEY = "T0A1B2C3D4E5F6G7H8I9J0K1"
 ENDPOINT = "sasl.oauthbearer.token.endpoint.url"

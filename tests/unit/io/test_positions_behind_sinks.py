@@ -49,7 +49,7 @@ class Job:
         assert self.topic.acknowledged == {}
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filters", [[Totals], [Committed], [Committed, Totals]])
 @pytest.mark.parametrize("closed", ["nothing", "sink", "channel"])
 def test_the_position_waits_until_the_sink_is_repaired(fabric, filters, closed):
@@ -65,7 +65,7 @@ def test_the_position_waits_until_the_sink_is_repaired(fabric, filters, closed):
 
 
 @GUARANTEES
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_closed_first", [False, True])
 def test_the_next_sink_gets_what_a_discarded_one_has_not_written(
     fabric, guarantee, is_closed_first

@@ -100,7 +100,7 @@ def test_a_filter_that_continues_without_its_state_has_a_gap(tmp_path, moves):
         until(lambda: has_gap(fabric))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_source_waits_until_it_has_another_consumer(tmp_path, monkeypatch):
     monkeypatch.setattr("activebroker.node.dataplane.holds.STOPPED_FILTER_TIMEOUT", 0.06)
     monkeypatch.setattr("activebroker.node.flows.outlet.MAX_RETAINED_BYTES", 1)
@@ -130,7 +130,7 @@ def copied(order):
     return Order(order.card, order.cents)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", ["first", "second", "sink"])
 def test_a_job_that_is_deployed_again_misses_no_record(tmp_path, closed):
     def deploy():
@@ -153,7 +153,7 @@ def test_a_job_that_is_deployed_again_misses_no_record(tmp_path, closed):
         assert [each.cents for each in target.written] == [*range(6)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("resumes", [False, True])
 def test_filters_without_a_sink_get_their_records_in_the_end(tmp_path, monkeypatch, resumes):
     monkeypatch.setattr(source_holds, "EXPECTED_SINK_TIMEOUT", 600.0 if resumes else 0.2)

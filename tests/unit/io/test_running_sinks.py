@@ -8,6 +8,8 @@ from memory_for_tests import Order, System, Totals, crash, orders, totals_of, un
 import activebroker as ab
 from activebroker import errors
 
+pytestmark = pytest.mark.fast
+
 PLACES = pytest.mark.parametrize("at", [None, "atlanta"])
 ORDERS = [Order(**each) for each in orders(30)]
 
@@ -83,7 +85,7 @@ def test_a_sink_moves_while_events_flow(fabric):
     assert sink.status()["at"] == "dallas"
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @PLACES
 @pytest.mark.parametrize(
     "filter", [Totals, lambda order: order.cents % 2 == 0], ids=["counted", "in step"]

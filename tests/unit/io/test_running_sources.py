@@ -203,7 +203,7 @@ def test_a_finished_source_continues_with_new_records(fabric, keep):
         assert [each.cents for each in take(events, 3)] == [1, 2, 3 if keep else 1]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @PLACES
 def test_a_log_has_each_record_once_after_restarts(tmp_path, at):
     system = System([], [], ends=False)
@@ -321,7 +321,7 @@ def test_a_source_finishes_that_repeats_in_one_batch_what_a_narrow_filter_has_ha
     assert [each.cents for each in written.written] == list(range(10))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_partitions_that_are_not_listed_lose_their_suppliers_and_keep_their_state(fabric):
     system, channel = System(ends=False), fabric.channel("orders", Order)
     one = {"card": "a", "cents": 1}

@@ -27,6 +27,8 @@ from activebroker.core.errors import ChannelTypeConflict, Closed, LogInUse, Prot
 from activebroker.events import ANY, EventType, TypeRegistry, describe, dump, encode
 from activebroker.log import Log, Reader, Record
 
+pytestmark = pytest.mark.fast
+
 
 def test_a_position_is_the_count_of_events_before(tmp_path):
     with Log.open(tmp_path / "log", TICK) as log:
@@ -250,7 +252,7 @@ def test_a_class_that_was_defined_anew_is_the_same_type(tmp_path):
     ]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_second_writer_is_told_which_process_has_the_log(tmp_path):
     with Log.open(tmp_path, TICK):
         with pytest.raises(LogInUse, match=f"in process {os.getpid()}"):

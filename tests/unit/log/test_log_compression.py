@@ -10,6 +10,8 @@ from activebroker.events import dump
 from activebroker.log import Log, Reader, Skip, copy_log
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 RECORDS = [ticks("a", 0, 1), ticks("b", 0, 20), ticks("a", 1, 10_000), ended("b", 21)]
 
 

@@ -25,7 +25,7 @@ def test_a_copy_has_what_is_committed_and_can_be_continued(tmp_path):
     assert stored(copy.path) == placed(RECORDS[:60])
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1, 8, 100])
 def test_retention_may_delete_segments_meanwhile(tmp_path, monkeypatch, step):
     copy_one = backup._copy

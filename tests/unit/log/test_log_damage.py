@@ -171,7 +171,7 @@ def test_a_write_torn_at_each_byte(tmp_path, half, torn, told, request):
         ]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_what_was_not_committed_is_lost_in_any_order(tmp_path, half):
     """A disk writes sectors in an order of its own, and a power failure leaves some of them."""
     path, committed = half
@@ -189,7 +189,7 @@ def test_what_was_not_committed_is_lost_in_any_order(tmp_path, half):
         assert len(found) >= 3
 
 
-@pytest.mark.slow(ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("told", range(len(COMMITS) + 1))
 def test_what_can_be_told_from_a_torn_write(tmp_path, told):
     """Damage to a commit, if the file `committed` tells of this many: it is taken for a torn write

@@ -64,7 +64,7 @@ def check_goes_on(path: Path, committed: int, **options: Any) -> None:
     assert stored(path) == placed(RECORDS)
 
 
-@pytest.mark.slow(sample=48, ci=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [*range(3000, 4000, 70), 9000])
 @pytest.mark.parametrize("segment_bytes", [1, 10_000, 10**6])
 def test_a_file_cannot_grow(tmp_path, size, segment_bytes):

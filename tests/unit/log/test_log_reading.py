@@ -55,7 +55,7 @@ def after(position: int) -> list:
     return result
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("most_bytes", [1, 300, 1 << 20])
 def test_from_each_position_to_the_end(log, most_bytes):
     with Reader(log, TICK) as reader:
@@ -131,7 +131,7 @@ def test_where_who_has_come_to_offsets_goes_on(log):
         finds()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_search_in_a_segment_of_many_frames(tmp_path):
     records = [ticks("A", n, 8, n) for n in range(0, 8 * 3000, 8)]
     expected = write_log(tmp_path, [records])
@@ -206,7 +206,7 @@ with Reader(Path(sys.argv[1]), TICK) as reader:
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_process_reads_while_another_writes(tmp_path):
     with Log.open(tmp_path, TICK, segment_bytes=5000) as log:
         log.append([ticks("A", 0, 1)])
@@ -266,7 +266,7 @@ def test_a_segment_that_is_missing_between_others(tmp_path):
     assert found == placed(RECORDS)[: len(found)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_dropping_needs_no_reader_to_agree(tmp_path):
     """Searches while segments go: each finds what was there at some moment."""
     with Log.open(tmp_path, TICK, segment_bytes=1, keep_bytes=2000) as log:

@@ -5,6 +5,8 @@ from log_for_tests import TICK, moved, placed, segments_of, stored, ticks
 
 from activebroker.log import Log
 
+pytestmark = pytest.mark.fast
+
 SECOND = 10**9
 
 
@@ -31,7 +33,7 @@ def test_so_many_bytes_are_kept(tmp_path):
         assert log.append([ticks("A", 200, 1)]) == [200]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("reopened", [False, True])
 def test_events_go_when_they_are_old(tmp_path, reopened):
     now = 1000 * SECOND

@@ -155,7 +155,7 @@ def matching(predicate, batch):
     return sorted(Objects(batch, real=True).answers(predicate))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_no_event_that_matches_is_ruled_out(monkeypatch):
     ruled_out = 0
     for seed in range(seeds := share(500)):
@@ -313,7 +313,7 @@ def test_no_skip_goes_beyond_a_position(written):
         assert reader.select(Predicate.parse("number < 0"), upto=100) == [Skip(80, {"A": (1, 80)})]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "harm",
     [

@@ -16,6 +16,8 @@ from activebroker.log.objects.writer import Claim, Sizes
 from activebroker.simulation.model.objects import MemoryStore
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 FIXTURE = Path(__file__).parent / "stored" / "objects_1"
 RECORDS = [ticks("A", 3 * n, 3, n) for n in range(300)]
 
@@ -61,7 +63,7 @@ def selected(reader, where):
     return found
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_it_answers_like_a_local_log(store, tmp_path, monkeypatch, seed):
     monkeypatch.setattr(blocks, "BLOCK_RECORDS", 3)
@@ -126,7 +128,7 @@ def test_an_idle_log_and_recent_events_take_no_request(store):
     assert not store.requests
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("segment_bytes", [1, 1 << 20])
 def test_opening_reads_little(store, segment_bytes):
     commit_each(opened(store, segment_bytes=segment_bytes, sizes=SMALL), RECORDS)
@@ -134,7 +136,7 @@ def test_opening_reads_little(store, segment_bytes):
     assert store.requests.total() <= 20
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_selective_read_and_a_search_fetch_little(store):
     records = [ticks("A", 10_000 * n, 10_000) for n in range(40)]
     with opened(store) as log:

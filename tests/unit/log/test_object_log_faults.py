@@ -166,7 +166,7 @@ def of_all_writers(log, number):
     return log._store.keys(head.folder_of(number))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault", [(head, "swap_head", unfenced), (ObjectLog, "_listed", of_all_writers)]
 )

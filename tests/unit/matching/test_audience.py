@@ -59,7 +59,7 @@ def a_chunk(draw: Random, type_: EventType, rows: int) -> Chunk:
     return Chunk(batch, upto=(1, rows))
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @TYPES
 @pytest.mark.parametrize("seed", range(3))
 def test_each_subscriber_gets_its_own_selection(type_: EventType, seed: int) -> None:

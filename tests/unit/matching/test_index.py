@@ -365,7 +365,7 @@ def quotes(count: int) -> list[Flat]:
     return [Flat("a", f"S{number % 60}", 1, number * 0.37 % 100, True) for number in range(count)]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("range_first", [False, True])
 def test_look_ups_decide_whatever_the_order_of_the_fields(range_first: bool) -> None:
     filed = {number: quote(number, range_first) for number in range(2_000)}
@@ -377,7 +377,7 @@ def test_look_ups_decide_whatever_the_order_of_the_fields(range_first: bool) -> 
     assert each.tree.evaluated == 0
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rule",
     [

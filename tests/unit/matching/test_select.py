@@ -11,6 +11,8 @@ from activebroker.events import ANY, Batch, EventType, encode
 from activebroker.matching import EVERYTHING, Chunk, Interest, select, union
 from predicate_extract import TRUE, extract
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Trade:

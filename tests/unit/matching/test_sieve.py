@@ -162,7 +162,7 @@ def test_it_agrees_while_rules_come_and_go(seed: int, monkeypatch: pytest.Monkey
             compare(index, filed, encode(ANY, [a_dict(draw) for _ in range(12)], "s", 0, 0))
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "word", [*WORDS, "i\u0307", "100.0", "nan", "k/", "k\\\\", "a?k"], ids=ascii
 )
@@ -229,7 +229,7 @@ def test_columns_are_not_asked_in_vain(monkeypatch: pytest.MonkeyPatch) -> None:
     assert rows_for(batch, Interest(texts[0])) is None
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_memory_is_bounded_whatever_values_and_sources(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scanners, "MOST_BYTES", 100_000)
     monkeypatch.setattr(sieve, "SPARE", 0)

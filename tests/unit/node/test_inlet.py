@@ -10,6 +10,8 @@ from activebroker.node.flows.inlet import LOST, Inlet
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.specs import Offset
 
+pytestmark = pytest.mark.fast
+
 
 def opened(
     inlet: Inlet, flow: int, *after: int, source: str = "s", supplier: str | None = None

@@ -8,6 +8,8 @@ from activebroker.node.links.link import ACK_EVERY, ASK_EVERY, HEARTBEAT_EVERY, 
 from activebroker.protocol.frame import Frame, decode
 from activebroker.protocol.messages import Greet, Heard
 
+pytestmark = pytest.mark.fast
+
 
 class End:
     """One end, and what it has taken."""

@@ -17,7 +17,7 @@ def wants(text: str, **more: Any) -> Interest:
     return Interest(Predicate.parse(text).to_json(), **more)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [1, 40])
 def test_the_work_does_not_grow_with_those_who_want_nothing(rows: int) -> None:
     def work(count: int) -> int:
@@ -50,7 +50,7 @@ INTERESTS = [
 ]
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_the_index_gives_what_asking_each_gives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     def play(few: int) -> list[Any]:

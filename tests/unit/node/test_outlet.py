@@ -13,6 +13,8 @@ from activebroker.protocol.flows import FlowEnded
 from activebroker.protocol.specs import FlowSpec
 from predicate_extract import extract
 
+pytestmark = pytest.mark.fast
+
 
 class Sent:
     """An outlet with what it has handed on."""

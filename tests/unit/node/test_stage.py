@@ -36,6 +36,8 @@ from activebroker.protocol.specs import LOG, Checkpoint, FlowSpec, LogSpec
 from activebroker.protocol.stage_spec import InputSpec, StageSpec
 from activebroker.runners.results import Failure, RunResult
 
+pytestmark = pytest.mark.fast
+
 STOPPED = (
     "FilterStopped",
     "ValueError: planted",

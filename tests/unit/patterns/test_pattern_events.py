@@ -17,6 +17,8 @@ from activebroker.shipping.analysis.predicates import analyse
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.testing import Publish, run_filter
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Payment:

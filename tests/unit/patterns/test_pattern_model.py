@@ -8,7 +8,7 @@ from patterns_for_tests import Case, Driver, Spec, Tick, ids, pattern_of, random
 
 from activebroker.patterns import selector
 
-pytestmark = pytest.mark.slow(sample=20)
+pytestmark = pytest.mark.slow
 CASES = 6  # for each test; the analysis of their conditions takes most of the time
 
 
@@ -35,7 +35,6 @@ def other_stream(rng, case):
     return type(case)(case.steps, case.within, case.skip, tuple(events))
 
 
-@pytest.mark.slow(sample=40, ci=20)
 @pytest.mark.parametrize("part", range(40))
 def test_matches_and_timeouts_are_those_that_brute_force_finds(request, part):
     for rng, first in cases(request, part):
@@ -53,7 +52,6 @@ def test_matches_and_timeouts_are_those_that_brute_force_finds(request, part):
                 assert sorted(ids(results.contents)) == timeouts, case
 
 
-@pytest.mark.slow(ci=True)
 @pytest.mark.parametrize("skip", [(), ("to_next",), ("past_last",)])
 @pytest.mark.parametrize("kinds", ["ax", "axbx", "axn", "aaxcx", "ac", "a"])
 def test_a_negation_that_ends_a_match_without_within_is_decided_at_the_end(kinds, skip):

@@ -133,7 +133,7 @@ def test_a_state_of_format_2_continues():
     assert ids(results.contents) == [(("a", n), ("b", n + 20)) for n in range(20)]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_checkpoints_in_blocks_change_no_match(seed):
     random, store = Random(seed), BlockStore(200, [Tick])

@@ -68,7 +68,7 @@ def observed(driver, pieces, between):
     return repr((seen, results.contents, results.ranks, results.lost, results.errors))
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(18))
 def test_results_do_not_depend_on_the_cache_or_on_checkpoints(seed):
     random = Random(seed)

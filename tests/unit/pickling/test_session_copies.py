@@ -44,7 +44,7 @@ with ab.Fabric(brokers=["atlanta"]) as fabric:
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_its_globals_are_those_of_the_moment_it_was_derived() -> None:
     done = subprocess.run(
         [sys.executable, "-c", TYPED], capture_output=True, text=True, timeout=60, check=False

@@ -16,6 +16,8 @@ from activebroker.events import EventType, describe
 from activebroker.pickling import pickler as shipping
 from activebroker.pickling.pickler import dumps, loads
 
+pytestmark = pytest.mark.fast
+
 HELPERS = "LIMIT = 3\n\ndef above(number):\n    return number > LIMIT\n"
 RULES = """\
 from __future__ import annotations
@@ -46,7 +48,7 @@ def rules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         sys.modules.pop(name)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_class_and_its_helpers_reach_a_process_that_has_neither(
     rules: Any, tmp_path: Path
 ) -> None:
@@ -83,7 +85,7 @@ def test_a_shipped_state_leaves_its_classes_alone(rules: Any) -> None:
     assert rules.Rule.holds is holds
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_event_class_is_one_where_its_module_is_not(rules: Any, tmp_path: Path) -> None:
     """It, its fields' defaults, and the class that somebody derives from it there."""
     described = describe(EventType.of(rules.Reading))
@@ -170,7 +172,7 @@ def check():
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_decorated_helpers_reach_a_process_that_has_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -266,7 +268,7 @@ assert dataclasses.is_dataclass(loads(data))
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_class_that_another_filter_is_loading_is_complete():
     @dataclass
     class Order:

@@ -14,7 +14,7 @@ from activebroker.io import Records, Source, schemes
 from activebroker.records import JsonMessages
 from activebroker.windows import Aggregate, Count, Tumbling
 
-pytestmark = pytest.mark.slow(sample=4, ci=True)
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

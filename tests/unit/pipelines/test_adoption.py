@@ -28,7 +28,7 @@ def passed(folder, n):
     return [json.loads(line)["n"] for line in output.read_text().splitlines()]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("both", "only_job"),
     [({}, {}), ({"name": "large"}, {}), ({"at": None}, {}), ({}, {"source": "in"})],
@@ -43,7 +43,7 @@ def test_steps_without_names_are_taken_over(tmp_path, both, only_job):
         assert passed(tmp_path, 2) == [1, 2] and len(fabric.status()["connectors"]) == 2
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", [{"source": "in"}, {"least": 5}, {"name": "large"}])
 def test_a_connector_that_cannot_be_taken_over_is_not_doubled(tmp_path, edit):
     with ab.Fabric(["a"]) as fabric:

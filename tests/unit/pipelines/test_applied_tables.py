@@ -52,7 +52,7 @@ def actions(changes):
     return [(each.action, each.name) for each in changes]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("readers", [("out",), ("out", "gone")])
 def test_a_table_is_replaced_with_its_readers(fabric, readers):
     fabric.apply(pipeline(name="known", readers=readers))
@@ -72,7 +72,7 @@ def test_a_table_is_replaced_with_its_readers(fabric, readers):
     assert tiers(fabric, 3, 4) == [None, 4]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_table_that_was_closed_comes_back(fabric):
     fabric.apply(shop := pipeline(name="known"))
     fabric.channel("known").close()
@@ -81,7 +81,7 @@ def test_a_table_that_was_closed_comes_back(fabric):
     assert tiers(fabric, 1) == [1]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"name": "known"}, {"deleted": lambda row: row["tier"] < 0}])
 def test_another_limit_keeps_the_rows(tmp_path, options):
     with ab.Fabric(["atlanta"], data=tmp_path) as fabric:
@@ -98,7 +98,7 @@ def test_another_limit_keeps_the_rows(tmp_path, options):
         assert not fabric.apply(larger)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_durable", [True, False])
 def test_a_higher_limit_repairs_a_full_table_and_its_readers(tmp_path, is_durable):
     options = {"name": "known", "readers": ("out", "other")}
@@ -124,7 +124,7 @@ def test_a_higher_limit_repairs_a_full_table_and_its_readers(tmp_path, is_durabl
         assert bool(fabric.channel("known").gaps()) != is_durable
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_dry_run_knows_what_becomes_of_a_named_table_of_rows(fabric):
     fabric.apply(pipeline([{"id": 1, "tier": 1}], name="known"))
     edited = pipeline(rows := [{"id": 1, "tier": 2}], name="known", max_bytes=50_000)
@@ -166,7 +166,7 @@ def database(monkeypatch):
     return rows
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("brokers", [["atlanta"], []])
 def test_the_options_of_a_live_table_are_part_of_the_revision(database, brokers):
     right, wrong = (pipeline(f"crm://app:{each}@here/tiers") for each in ("right", "wrong"))
@@ -182,7 +182,7 @@ def test_the_options_of_a_live_table_are_part_of_the_revision(database, brokers)
         assert tiers(fabric, 1, 2) == [1, 2]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_table_that_cannot_be_made_changes_nothing(fabric, database, monkeypatch):
     monkeypatch.setenv("RIGHT", "right")
     monkeypatch.setenv("WRONG", "wrong")

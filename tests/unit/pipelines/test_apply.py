@@ -126,6 +126,7 @@ def test_the_first_step_of_a_long_chain_changes_while_each_step_waits_for_a_chec
     assert runs(got, "first") == [(1,), (2,)]
 
 
+@pytest.mark.fast
 def test_two_steps_change_at_one_event_and_are_rolled_back_with_the_present_state(fabric):
     assert [e.action for e in fabric.apply(shop())] == ["added"] * 3
     assert not fabric.apply(shop())
@@ -434,7 +435,7 @@ def test_a_source_of_one_name_gets_another_file(tmp_path):
     assert (tmp_path / "out.jsonl").read_text() == '{"file": "a.jsonl"}\n{"file": "b.jsonl"}\n'
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_each_rollback_goes_further_back():
     def back(**options):
         fabric.rollback("shop", **options)
@@ -451,7 +452,7 @@ def test_each_rollback_goes_further_back():
         assert back(to=3) == [3]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edit", "why"),
     [

@@ -194,6 +194,7 @@ def flowing(fabric, cards=23, first=600):
     payments.close()
 
 
+@pytest.mark.fast
 def test_a_window_is_divided_twice_and_its_subscription_continues(fabric):
     fabric.apply(shop := with_step(window()))
     with reading(fabric.channel("minutes")) as got, flowing(fabric) as sent:
@@ -237,7 +238,7 @@ def small_caches(monkeypatch):
     monkeypatch.setattr(waiting, "IN_MEMORY", 100)
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stored", [False, True])
 @pytest.mark.parametrize("kind", STEPS)
 def test_shards_have_the_results_of_an_undivided_twin(kind, is_stored, request):

@@ -104,6 +104,7 @@ def test_a_word_count_has_no_serial_step(fabric, tmp_path, step, length, lines):
     assert sorted(((e.word, e.start), e.n) for e in got) == sorted(expected.items())
 
 
+@pytest.mark.fast
 def test_subscribers_of_one_process_get_their_own_siblings(fabric, tmp_path):
     text = Text(tmp_path)
     fabric.apply(lambda fabric: text.declare(fabric) and None, name="shop", at=BROKERS)

@@ -78,7 +78,7 @@ def test_a_table_of_an_input_and_a_log(tmp_path):
     assert not (tmp_path / "log").exists()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_command_runs_a_pipeline_to_the_end_of_its_sources(folder):
     write(folder / "orders/1.jsonl", [order(1), order(2, "GBP"), order(12)])
     done = run()
@@ -88,7 +88,7 @@ def test_the_command_runs_a_pipeline_to_the_end_of_its_sources(folder):
     assert "only --data, --final" in run("--to", "other.jsonl").stderr
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_with_data_the_next_run_continues(folder):
     write(path := folder / "orders/1.jsonl", [order(1), order(12)])
     assert (run("--data", "state").returncode, totals(folder)) == (0, [(0, 2)])
@@ -125,6 +125,7 @@ def test_subscriptions_from_one_time_until_the_next_divide_the_log(days):
         orders.subscribe(since=0, until=times[-1] + timedelta(hours=1))
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("at", ["supplier", "consumer", "dallas", ["atlanta", "dallas"]])
 @pytest.mark.parametrize("day", [1, 2])
 def test_a_day_is_run_again(days, at, day):

@@ -121,7 +121,7 @@ def values(row):
     return sorted(row.items())
 
 
-@pytest.mark.slow(sample=16, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("applies", [False, True], ids=["program", "apply"])
 @pytest.mark.parametrize("restarts", [False, True], ids=["whole", "restart"])
 @pytest.mark.parametrize("tills", [1, 3])

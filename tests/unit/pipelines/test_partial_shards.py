@@ -111,6 +111,7 @@ def test_the_state_of_a_json_key_has_its_merged_panes(fabric):
         assert [(each["start"], each["n"]) for each in totals.state("a")] == [(0, 2)]
 
 
+@pytest.mark.fast
 def test_both_halves_change_and_move_with_their_pipeline(apply, fabric):
     apply(fabric, window(), at=BROKERS[:2])
     with pytest.raises(ApplyFailed, match="prune"):

@@ -156,6 +156,7 @@ def test_a_rule_does_not_rename_its_state():
         rules.upgrade({"b": New})
 
 
+@pytest.mark.fast
 def test_an_apply_renames_only_by_a_migration():
     def shop(fabric):
         fabric.channel("c", ab.Json).derive(code, name="totals")

@@ -43,7 +43,7 @@ def last_counts(fabric, names):
         return [event.content["n"] for event in events]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_source_reads_on_when_its_only_reader_is_replaced(tmp_path, monkeypatch):
     def job(fabric):
         (rows := fabric.channel("rows", ab.Json)).add_source(source, follow=True)
@@ -103,6 +103,7 @@ def test_the_order_of_the_parents_of_a_union_is_no_change(local, name):
     assert last_counts(local, "ab") == [1]
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("names", "above", "why"),
     [

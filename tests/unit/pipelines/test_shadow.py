@@ -88,6 +88,7 @@ def test_code_that_means_the_same_has_the_same_output(tmp_path, fabric, caplog):
     assert not path.exists() or not path.read_text()
 
 
+@pytest.mark.fast
 def test_both_revisions_continue_a_copy_of_the_state(tmp_path, fabric):
     fabric.apply(shop_with(path := tmp_path / "totals.jsonl"))
     trial, steps = tried(fabric, shop_with(path, running=Doubled), stateful="running")

@@ -106,6 +106,7 @@ def eventually(read, expected):
     assert read() == expected
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("at", ["supplier", "consumer", "atlanta", ["atlanta", "dallas"]])
 def test_the_attributes_of_a_key(fabric, at):
     spent, *_ = fed(fabric, Spent, paid("a", 1, 5), paid("b", 2, 7), paid("a", 3, 1), at=at)
@@ -367,7 +368,7 @@ def test_what_cannot_be_reset(fabric):
         spread.reset_watermark("noon")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_commands_and_the_rights_of_members(plain_brokers):
     key = plain_brokers.key
     with joining(plain_brokers) as fabric:

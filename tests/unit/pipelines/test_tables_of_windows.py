@@ -13,7 +13,7 @@ from activebroker.core.errors import InvalidOption
 from activebroker.testing import run_pipeline
 from activebroker.windows import Aggregate, Count, Global, Sum, Tumbling
 
-pytestmark = pytest.mark.slow(ci=True)
+pytestmark = pytest.mark.slow
 
 
 @dataclass(frozen=True)

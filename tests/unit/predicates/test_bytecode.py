@@ -255,7 +255,7 @@ def expression(random: Random, depth: int, line: str) -> str:
     return joint.join(part() for _ in range(random.randint(2, 3)))
 
 
-@pytest.mark.slow(sample=6, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["", "\n"], ids=["one line", "lines"])
 @pytest.mark.parametrize("depth", [1, 2, 3])
 def test_expressions_at_random(depth, line):

@@ -44,7 +44,7 @@ def program(catcher: str, deed: str) -> str:
     return PROGRAM + indent(catcher.format(deed), " " * 8)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("catcher", CATCHERS.values(), ids=CATCHERS)
 @pytest.mark.parametrize("deed", DEEDS.values(), ids=DEEDS)
 def test_a_filter_that_may_do_more_after_an_exception_is_not_exact(catcher, deed):

@@ -110,7 +110,7 @@ def batches(draw: st.DrawFn) -> pa.RecordBatch:
     return batch.slice(draw(st.integers(0, size - 1)))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @settings(max_examples=share(300))
 @given(trees(FIELDS) | conditions(FIELDS) | conditions_on_calls(FIELDS), batches())
 def test_mask_agrees_with_python_or_sends_the_row_there(predicate, batch):
@@ -125,7 +125,7 @@ def test_mask_agrees_with_python_or_sends_the_row_there(predicate, batch):
             assert found.true[index] == expected
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @settings(max_examples=share(300))
 @given(conditions_on_calls(FIELDS), batches())
 def test_a_call_in_arrow_has_the_outcome_that_it_has_in_python(predicate, batch):
@@ -151,7 +151,7 @@ FAITHFUL = {
 }
 
 
-@pytest.mark.slow(sample=15, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FAITHFUL)
 @pytest.mark.parametrize("nullable", [False, True])
 def test_comparisons_with_constants_are_exact(name, nullable):
@@ -281,7 +281,7 @@ OPERANDS = {
 }
 
 
-@pytest.mark.slow(sample=8, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["+", "-", "*", "/", "//", "%", "min", "max"])
 def test_arithmetic_is_exact(function):
     a, b = Field(("a",)), Field(("b",))

@@ -91,7 +91,7 @@ def test_an_integer_of_another_base(text: Any) -> None:
     assert agree(predicate, text)
 
 
-@pytest.mark.slow(sample=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["search", "match", "fullmatch"])
 @pytest.mark.parametrize("flags", [(), (2,), (True,), (4,), (-1,), (10**30,), ("i",), (0, 0)])
 def test_a_regular_expression(how: str, flags: tuple[Any, ...]) -> None:

@@ -38,13 +38,13 @@ CONSTANTS = {
 }
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("code", CONSTANTS)
 def test_a_constant_of_a_library(code: str) -> None:
     assert shown(agreed(rule_of(code, "import http"))) == CONSTANTS[code]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["int8", "uint8", "int32", "int64", "uint64", "float64"])
 @pytest.mark.parametrize("op", ["==", "!=", "<", ">="])
 def test_numbers_of_numpy_compare_as_the_predicate_says(kind: str, op: str) -> None:
@@ -121,7 +121,7 @@ def same(values):
 """
 
 
-@pytest.mark.slow(sample=8, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("built", ["['a', 'b']", "['a'] + ['b']", "'a b'.split()"])
 @pytest.mark.parametrize("use", [*READ, *CHANGED])
 def test_a_list_counts_where_it_is_only_read(built: str, use: str) -> None:

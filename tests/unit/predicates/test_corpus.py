@@ -48,7 +48,7 @@ def wrong(case: Case) -> list[str]:
     return list(complaints)
 
 
-@pytest.mark.slow(sample=77, ci=11)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_a_case(case: Case) -> None:
     assert wrong(case) == (["weaker"] if case.name in WEAKER else [])
@@ -61,7 +61,7 @@ def test_a_case(case: Case) -> None:
 TYPED = tuple(case for case in CASES if case.typed is not None)
 
 
-@pytest.mark.slow(sample=33, ci=11)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", TYPED, ids=lambda case: case.name)
 def test_columns_answer_as_the_contents_do(case: Case) -> None:
     """On the columns of a batch, each row is true, false or raised as its content is; or left to

@@ -126,7 +126,7 @@ HOSTILE = (
 )
 
 
-@pytest.mark.slow(sample=52, ci=13)
+@pytest.mark.slow
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("function", FUNCTIONS)
 def test_no_function_takes_long_whatever_it_is_given(function: str) -> None:

@@ -13,6 +13,8 @@ from filters_for_tests import Event, FIFOFilter, asserts
 
 from predicate_extract import FieldUse, NotAFilter, extract
 
+pytestmark = pytest.mark.fast
+
 LIMIT = 60
 CARRIERS = frozenset({"DL", "AA"})
 WATCHED = {"JFK", "EWR"}

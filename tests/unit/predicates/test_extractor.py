@@ -107,7 +107,7 @@ def variants(writer: Writer, draw: Random) -> Iterator[Any]:
     yield from (make(*(draw.choice(OTHERS[type(v)]) for v in opening.values)) for _ in range(6))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_generated_functions(analysed: list[object], pytestconfig: pytest.Config) -> None:
     seeds, filled = share(200) * max(1, pytestconfig.getoption("rounds")), 0
     for seed in range(seeds):

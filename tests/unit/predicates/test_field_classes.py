@@ -84,7 +84,7 @@ def matched(c):
 """
 
 
-@pytest.mark.slow(ci=13)
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", ENUMS, ids=lambda cls: f"{cls.__module__}.{cls.__name__}")
 def test_a_condition_on_members_is_what_python_makes_of_them(cls, database):
     inner = make_dataclass("Holder", [("x", cls)])

@@ -14,7 +14,6 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pytest
-from sizes_for_tests import guarding
 from subjects_for_tests import OTHERS, THINGS, Subject
 from test_filter_fuzz import load
 
@@ -189,16 +188,14 @@ def batched(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """150 programs with `--ci`, 2,000 with `--slow`; `--rounds 2000`, as at night, 100,000."""
+    """2,000 programs; `--rounds 2000`, as at night, makes them 100,000."""
     if "block" in metafunc.fixturenames:
-        blocks = guarding(40, parts=16)
-        metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or blocks))
+        metafunc.parametrize("block", range(metafunc.config.getoption("rounds") or 40))
     if "turn" in metafunc.fixturenames:
-        turns = metafunc.config.getoption("rounds") or guarding(18, parts=12)
-        metafunc.parametrize("turn", range(turns))
+        metafunc.parametrize("turn", range(metafunc.config.getoption("rounds") or 18))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.filterwarnings(
     "ignore::activebroker.core.errors.FilterWarning"
 )  # some forward nothing
@@ -208,7 +205,7 @@ def test_filters_on_fields_of_every_kind(nodes, block, database):
     assert exact >= PROGRAMS // 5, "too few are exact to show anything"
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::activebroker.core.errors.FilterWarning")
 def test_filters_on_the_classes_of_every_library(nodes, turn, database):
     exact, wrong = check(nodes, OTHERS[turn % len(OTHERS)], turn, database)

@@ -19,7 +19,7 @@ from databases_for_tests import Spark, register
 from filters_for_tests import FIFOFilter, run
 from library_programs_for_tests import LibraryWriter
 from programs_for_tests import Writer
-from sizes_for_tests import guarding, share
+from sizes_for_tests import share
 from test_column_masks import rows_of
 
 from predicate_extract import Extraction, extract
@@ -182,10 +182,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "block" in metafunc.fixturenames:
         metafunc.parametrize("block", range(rounds or share(5)))
     if "many" in metafunc.fixturenames:  # 2,000 programs; 50,000 at night
-        metafunc.parametrize("many", range(rounds // 2 or guarding(20)))
+        metafunc.parametrize("many", range(rounds // 2 or share(20)))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_generated_filters(block):
     for seed in range(block * 100, block * 100 + 100):
         assert violations_of(seed) == [], f"seed {seed}"
@@ -197,7 +197,7 @@ def test_generated_filters_of_typed_contents(block, database):
         assert typed_violations_of(seed, database) == [], f"seed {seed}"
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_generated_filters_that_sql_has_other_words_for(block, database):
     for seed in range(block * 100, block * 100 + 40):
         assert typed_violations_of(seed, database, for_sql=True) == [], f"seed {seed}"
@@ -211,7 +211,7 @@ def test_generated_filters_that_use_the_library(block, database):
         assert typed_library_violations_of(seed, database) == [], f"seed {seed}"
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.spark
 @pytest.mark.timeout(300)  # the first starts Spark
 def test_generated_filters_in_spark(many, spark):

@@ -92,7 +92,7 @@ CASES = [
 ]
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("function", "text"), CASES)
 def test_the_predicate_holds_for_any_rows_and_any_superset_of_their_keys(
     function: Any, text: str | None

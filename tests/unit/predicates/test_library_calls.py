@@ -88,7 +88,7 @@ RULES = {
 }
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("code", RULES)
 def test_a_rule(code: str) -> None:
     assert shown(agreed(rule_of(code))) == RULES[code]
@@ -110,7 +110,7 @@ def test_a_large_table_is_inverted() -> None:
     assert shown(found) == "a IN {0, 200, 400}"
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["1, 2, 'a', NULL, NULL, 'a'", "1, 2, TRUE, 0", "1, 1 / 0", ""])
 @pytest.mark.parametrize("lookup", ["item(dict({}), a)", "get(dict({}), a, 2)"])
 @pytest.mark.parametrize("test", ["{} = 2", "NOT {} > 1", "{} IS NULL", "{}", "{} + 1 IN (3)"])

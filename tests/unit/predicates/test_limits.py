@@ -56,7 +56,7 @@ PAST = [
 ]
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "read", "text"), PAST)
 def test_what_is_past_a_limit_is_refused_with_its_name(limit, read, text):
     with pytest.raises(PredicateTooLarge) as refused:

@@ -68,7 +68,7 @@ def rounds(request: pytest.FixtureRequest) -> int:
     return 1 + 100 * int(request.config.getoption("rounds"))
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_pattern_matches_just_what_re_matches(seed: int, rounds: int) -> None:
     patterns, taken, answers = _Patterns(seed), 0, set()
@@ -93,7 +93,7 @@ def test_a_pattern_matches_just_what_re_matches(seed: int, rounds: int) -> None:
     assert taken > 400 * rounds and answers == {True, False}
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_group_is_what_re_captures(seed: int, rounds: int) -> None:
     patterns, found = _Patterns(200 + seed), 0
@@ -121,7 +121,7 @@ def test_a_group_that_re2_may_read_differently_is_refused(pattern: str) -> None:
         linear(pattern, 0, "search", group=1)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_pattern_of_bytes_matches_just_what_re_matches(seed: int, rounds: int) -> None:
     patterns = _Patterns(100 + seed)
@@ -189,7 +189,7 @@ def test_a_text_too_long_for_a_large_pattern_goes_to_the_filter() -> None:
         found.matches("search", "a" * 100_000)
 
 
-@pytest.mark.slow(ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "typed", [pa.string(), pa.large_string(), pa.dictionary(pa.int8(), pa.string())]
 )

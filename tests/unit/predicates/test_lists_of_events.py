@@ -111,7 +111,7 @@ RULES = {
 }
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("code", RULES)
 def test_a_rule_on_a_list(code: str) -> None:
     assert shown(agreed(rule_of(code))) == RULES[code]

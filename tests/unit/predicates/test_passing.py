@@ -159,7 +159,7 @@ class Looked(FIFOFilter):
         super().enqueue(event)
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "as_it_is", "reads"),
     [
@@ -244,7 +244,7 @@ def wrong_about(body: str) -> list[str]:
     return list(violations(PROGRAM + indent(body, " " * 8), [{"a": 0}, {"a": 1}]))
 
 
-@pytest.mark.slow(sample=8, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("outer", BLOCKS)
 def test_a_second_forward_is_seen_however_blocks_are_nested(outer):
     for inner, body, after in itertools.product(BLOCKS, INNERMOST, ("", FORWARD)):

@@ -216,7 +216,7 @@ NAN = float("nan")
 CONTENTS = [{"a": a, "b": b} for a in (2, 1, NAN) for b in (NAN, 1)]
 
 
-@pytest.mark.slow(sample=15, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", PLANTED)
 def test_planted_faults_are_caught(fault, monkeypatch, database):
     assert not list(found_out(fault, database))

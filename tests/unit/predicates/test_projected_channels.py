@@ -235,7 +235,7 @@ def compare(
     return seen
 
 
-@pytest.mark.slow(sample=333, ci=80)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_a_filter_of_the_corpus(nodes, case, record_property):  # noqa: F811
     target = (case.target, *case.args) if isinstance(case.target, type) else case.target
@@ -243,7 +243,7 @@ def test_a_filter_of_the_corpus(nodes, case, record_property):  # noqa: F811
     record_property("seen", dict(seen))
 
 
-@pytest.mark.slow(sample=200, ci=40)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(320))
 def test_a_generated_filter(nodes, seed, record_property):  # noqa: F811
     rng, is_typed = Random(f"projected {seed}"), seed % 3 > 0

@@ -70,7 +70,7 @@ def session(request: pytest.FixtureRequest) -> Iterator[tuple[Cell, dict[str, An
         del linecache.cache[file]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("test", TESTS)
 def test_what_another_cell_defines_is_known(
     session: tuple[Cell, dict[str, Any]], test: str

@@ -115,7 +115,7 @@ WORLDS = {
 }
 
 
-@pytest.mark.slow(sample=11, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WORLDS)
 def test_no_answer_is_wrong_and_nearly_all_that_covers_is_seen(
     name: str, pytestconfig: pytest.Config
@@ -197,7 +197,7 @@ def test_an_intersection_is_short(texts: str, short: str) -> None:
     assert overlaps(*parsed(texts)[-2:], SCHEMA) is (short != "FALSE")
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["STEPS", "TRIALS"])
 def test_wherever_the_effort_ends_the_result_is_right(
     limit: str, monkeypatch: pytest.MonkeyPatch

@@ -65,13 +65,13 @@ def test_conditions_keep_what_python_keeps(engine, nullable, request):
     assert sum(exact) > len(exact) / 10
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_patterns_match_as_in_python(engine):
     every, batch = searches()
     assert any(engine.check_all(every[::5], batch))
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "pattern", ["(?:[ab])*", "[ab]*", "a*b", "(?:ab){0,9}", "(?:ab)*", "(?:a|b)+"]
 )
@@ -113,7 +113,7 @@ def test_large_sets_of_numbers(engine):
     assert all(engine.check_all([In(Field((name,)), numbers) for name in "pq"], batch))
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", ["UTC", "America/New_York"])
 def test_moments_are_read_in_utc_whatever_the_session_says(engine, spark, zone):
     times = [

@@ -39,6 +39,8 @@ from predicate_extract import (
 from predicate_extract.algebra.functions import FUNCTIONS
 from predicate_extract.backends.sql import logic, to_sql
 
+pytestmark = pytest.mark.fast
+
 
 @pytest.fixture(scope="module")
 def duck(database: Any) -> Engine:
@@ -47,7 +49,7 @@ def duck(database: Any) -> Engine:
 
 @pytest.fixture(
     scope="module",
-    params=["duckdb", pytest.param("spark", marks=[pytest.mark.spark, pytest.mark.table])],
+    params=["duckdb", pytest.param("spark", marks=[pytest.mark.spark, pytest.mark.slow])],
 )
 def engine(request: pytest.FixtureRequest) -> Engine:
     """Both, where values are chosen; Spark takes long over all of them."""
@@ -171,15 +173,15 @@ on_terms = st.recursive(
 )
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @settings(max_examples=share(300))
 @given(trees(FIELDS), batches())
 def test_conditions_on_fields_keep_what_python_keeps(duck, predicate, batch):
     duck.check_all([predicate], batch)
 
 
-@pytest.mark.slow(ci=True)
-@pytest.mark.parametrize("examples", [share(150), pytest.param(2000, marks=pytest.mark.table)])
+@pytest.mark.slow
+@pytest.mark.parametrize("examples", [share(150), pytest.param(2000, marks=pytest.mark.slow)])
 def test_conditions_on_terms_keep_what_python_keeps(duck, examples):
     @settings(max_examples=examples)
     @given(on_terms, batches())
@@ -208,7 +210,7 @@ def column_in(engine: Engine, name: str) -> tuple[pa.DataType, list[Any]]:
     return COLUMNS[name]
 
 
-@pytest.mark.slow(sample=12, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FAITHFUL)
 def test_comparisons_with_constants_are_exact(engine, name):
     batch = columns(**{name: column_in(engine, name)})
@@ -220,7 +222,7 @@ def test_comparisons_with_constants_are_exact(engine, name):
         assert is_exact is not raises, str(predicate)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["i", "k", "u", "f", "g", "b", "s", "y", "d", "t", "z", "m"])
 def test_fields_of_one_type_compare_exactly(engine, name):
     batch = columns(p=column_in(engine, name), q=column_in(engine, name))
@@ -243,7 +245,7 @@ NUMBERS = {
 P, Q = Field(("p",)), Field(("q",))
 
 
-@pytest.mark.slow(sample=7, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("one", NUMBERS)
 def test_numbers_of_two_types_compare_as_in_python(engine, one):
     for two in NUMBERS:
@@ -268,7 +270,7 @@ def test_arithmetic_is_that_of_python(engine, function):
         compare_with_its_results(engine, Call(function, (P, Q)), batch, 6)
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["pow", "lshift", "rshift"])
 def test_powers_and_shifts_by_constants_are_those_of_python(engine, function):
     for one, by in itertools.product(NUMBERS, (-1, 0, True, 2, 2.0, 3, 8, 40, 62, 63)):
@@ -460,7 +462,7 @@ on_orders = conditions_on(
 )
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @settings(max_examples=share(200))
 @given(
     st.sampled_from(sorted(EXACT)).map(Predicate.parse) | st.recursive(on_orders, combined),
@@ -472,7 +474,7 @@ def test_events_are_kept_as_their_contents_demand(duck, predicate, some):
     duck.check_all([predicate], batch, TYPE.codec.decode(arrays, len(some)))
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("text", EXACT)
 def test_exact_where_nothing_is_in_doubt(text):
     assert to_sql(Predicate.parse(text), TYPE.schema)[1] is EXACT[text]
@@ -550,7 +552,7 @@ TEXTS = {
 }
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("predicate", TEXTS)
 def test_the_text_stays_readable(predicate):
     assert to_sql(Predicate.parse(predicate), TRADES)[0] == TEXTS[predicate]
@@ -594,7 +596,7 @@ def test_a_dictionary_is_a_column_of_its_values(engine):
         engine.check_all([Predicate.parse(text)], batch)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_constants_that_sql_has_not_are_no_trouble(engine):
     batch = columns(p=(pa.float64(), [1.0, math.nan]), q=(pa.string(), ["a", ""]))
     for value in map(Const, (10**400, 10**5000, math.nan, "\ud800", "a\0b", timedelta(1))):
@@ -631,7 +633,7 @@ def test_a_truth_value_is_to_a_decimal_what_it_is_to_an_integer(dialect: str, op
     assert to_sql(number, schema, dialect) == to_sql(integer, schema, dialect)
 
 
-@pytest.mark.slow(ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["+", "-", "*"])
 def test_decimals_of_any_width_do_not_overflow(engine: Engine, function: str) -> None:
     """A database keeps decimals in integers of 4, 9, 18 or 38 digits."""

@@ -8,6 +8,8 @@ import pytest
 import activebroker as ab
 from predicate_extract import Field, Predicate, PredicateFormatError, Truthy
 
+pytestmark = pytest.mark.fast
+
 ROWS = [
     (1, True, 5, "abc"),
     (2, False, -7, "a*c\n"),

@@ -9,6 +9,8 @@ from test_filter_fuzz import load, violations
 
 from predicate_extract import extract
 
+pytestmark = pytest.mark.fast
+
 NAN = math.nan
 TRAPS = {
     "a name bound anew after a lambda took it": """

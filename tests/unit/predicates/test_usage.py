@@ -184,7 +184,7 @@ def outcomes(case, contents):
         yield did.raised, did.told, [e is event or repr(e.content) for e in did.forwarded]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_corpus_does_the_same_with_its_fields_alone():
     compared = 0
     for case in CASES:

@@ -14,6 +14,8 @@ from activebroker.core.errors import ConnectorFailed
 from activebroker.events import JSON, Json
 from activebroker.records import ReadOptions
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass
 class Order:
@@ -61,7 +63,7 @@ SAVED = {
 }
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", SAVED)
 def test_the_clean_result(how):
     found = read(SAVED[how], Order)
@@ -78,7 +80,7 @@ def column(annotation, *cells, delimiter=";", **options):
     return values, [reason for *_, reason in found.bad]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "cells", "options", "values"),
     [

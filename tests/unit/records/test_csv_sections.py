@@ -8,6 +8,8 @@ from records_for_tests import blocks_of, decoded, read
 from activebroker.events import JSON
 from activebroker.records import ReadOptions, splitter_for
 
+pytestmark = pytest.mark.fast
+
 FIRST = "at,temp,hum\n1,20.5,61\n2,20.6,62\n"
 BEFORE = [{"at": 1, "temp": 20.5, "hum": 61}, {"at": 2, "temp": 20.6, "hum": 62}]
 THIRD = {"at": 3, "temp": 20.7, "hum": 63}
@@ -30,7 +32,7 @@ def test_a_later_header_names_the_columns_below_it(later, row):
     assert (found.contents, found.bad) == ([*BEFORE, row], [])
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("later", LATER)
 def test_sections_do_not_depend_on_cuts_or_restarts(later):
     data = (FIRST + later + FIRST).encode()

@@ -21,6 +21,8 @@ from activebroker.records import (
 )
 from predicate_extract import Field, Predicate
 
+pytestmark = pytest.mark.fast
+
 FIRST = '{"n": 1, "price": 2.5, "from": "a", "user": {"first-name": "x"}, "tags": [], "no": null}\n'
 LATER = [
     '{"n": 1.5, "price": 3}',

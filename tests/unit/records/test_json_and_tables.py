@@ -63,7 +63,7 @@ def test_a_factory_is_called_for_each_record():
     assert len({each.id for each in decoded([JsonLines(b"{}\n" * 9)], cls).contents}) == 9
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("annotation", [date, datetime, Annotated[datetime, Zone("Europe/Berlin")]])
 def test_a_column_of_iso_texts_is_what_each_text_is(annotation):
     type = event_type(make_dataclass("Row", [("at", annotation | None)]))

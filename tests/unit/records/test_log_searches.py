@@ -138,7 +138,7 @@ def check_columns(predicate: Predicate, contents: list[Any], expected: Any, data
     Duck(database).check_all([predicate], batch, contents)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [*OF_FIELDS, *OF_DICTS])
 def test_python_on_dicts(code: str) -> None:
     names = rule_of(re.sub(r"\bs\.([ab])\b", r"s['\1']", code), BEFORE)
@@ -148,7 +148,7 @@ def test_python_on_dicts(code: str) -> None:
     check_dicts(found.predicate, expected)
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("code", OF_FIELDS)
 def test_python_on_classes(code: str, database: Any) -> None:
     names = rule_of(code, BEFORE)
@@ -212,7 +212,7 @@ WRITTEN = {
 }
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("text", WRITTEN)
 def test_the_text_of_a_condition(text: str, database: Any) -> None:
     def passes(value: object) -> bool:

@@ -12,6 +12,8 @@ from activebroker.events import JSON
 from activebroker.records import JsonLines, JsonMessages, infer, json_blocks, target
 from predicate_extract import TRUE
 
+pytestmark = pytest.mark.fast
+
 KINDS = [
     {f"f{kind}_{n}": value for n, value in enumerate([1, 2.5, "a", True])} for kind in range(50)
 ]

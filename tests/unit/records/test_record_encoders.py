@@ -107,7 +107,7 @@ def test_round_trip(content, copies):
         assert read(written, type(content)).contents == [content] * copies
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 6])
 def test_stored_columns_are_read_back(copies):
     batch, file = batch_of(Everything, *[EVERYTHING] * copies), io.BytesIO()

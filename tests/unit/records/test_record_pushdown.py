@@ -203,7 +203,7 @@ def search_in_small_blocks(monkeypatch):
     monkeypatch.setattr(json_blocks, "LEAST_SEARCHED", 30)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_json(search):
     @search(100)
     @given(predicates(), st.sampled_from((*CLASSES, ANY, JSON, JSON)), st.integers())

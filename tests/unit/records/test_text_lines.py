@@ -9,6 +9,8 @@ from activebroker.events import JSON
 from activebroker.records import splitter_for
 from predicate_extract import Predicate
 
+pytestmark = pytest.mark.fast
+
 TEXTS = {
     "sentences": "listening on port 8080\nserved a request\n",
     "one line": "the disk is full\n",

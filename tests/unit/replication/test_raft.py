@@ -26,6 +26,8 @@ from activebroker.replication.raft import (
     Ticked,
 )
 
+pytestmark = pytest.mark.fast
+
 A, B, C, D = (Member(name, name, True, 1) for name in "abcd")
 FIRST = Snapshot(1, 1, (A, B, C), b"")
 OLD = Entry(1, b"old")

@@ -30,7 +30,7 @@ PLANTS: dict[str, Mutation] = {
 }  # fmt: skip
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_seeds(request: pytest.FixtureRequest) -> None:
     for seed in range(request.config.getoption("rounds") or 50):
         assert violation(seed) is None, seed

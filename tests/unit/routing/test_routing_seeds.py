@@ -64,7 +64,7 @@ PLANTS: dict[str, dict[str, Mutation]] = {
 }  # fmt: skip
 
 
-@pytest.mark.slow(sample=5, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 def test_seeds(policy: str) -> None:
     for seed in range(share(60)):  # `.ci/nightly routers` plays more

@@ -15,6 +15,8 @@ from activebroker.cli import app
 from activebroker.core.errors import InvalidFilter
 from predicate_extract import extract
 
+pytestmark = pytest.mark.fast
+
 GOOD = rule("event['n'] == 1")
 LIMITED = rule("event['n'] > LIMIT", "from helpers import LIMIT")
 CLASS = """\
@@ -76,7 +78,7 @@ def test_explain_of_one_file_takes_roots_too(
     del sys.modules["helpers_of_one_file"]
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "value"),
     [
@@ -151,7 +153,7 @@ def test_an_attribute_that_a_helper_sets_is_no_constant(tmp_path: Path) -> None:
     assert extract(rules["r"]).predicate.matches({"n": 1})
 
 
-@pytest.mark.slow(sample=13)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "name", "reason"),
     [

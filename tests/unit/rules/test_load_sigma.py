@@ -16,6 +16,8 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.rules.sigma import loader
 from activebroker.rules.sigma.compiler import Compiler
 
+pytestmark = pytest.mark.fast
+
 TEA, SHOP = {"Image": "tea"}, {"product": "shop"}
 TEXT = yaml.dump(rule(TEA, author="Équipe bleue"), allow_unicode=True)
 FOR_SHOP = {"rule_conditions": [{"type": "logsource", **SHOP}]}
@@ -82,7 +84,7 @@ def test_files_as_people_save_them(tmp_path):
     assert list(ab.load_sigma(tmp_path / "bom.yml") | {"ours": len}) == ["bom", "ours"]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broken", "reason"),
     [
@@ -271,7 +273,7 @@ def test_only_what_has_changed_is_compiled(tmp_path, compiled, monkeypatch):
         assert len(ab.load_sigma(tmp_path, cache=tmp_path / "a.yml")) == 2
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_warm_load_imports_no_pysigma(tmp_path):
     ab.load_sigma(saved(tmp_path, a=[rule(TEA, name="a"), excluding("x", "any"), twice("a")]))
     code = "import sys, activebroker as a; a.load_sigma(sys.argv[1]); exit('sigma' in sys.modules)"

@@ -93,9 +93,8 @@ def event(draw, pieces):
     return {name: its for name, its in (fields | {"opt": ""}).items() if draw.random() < 0.9}
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(n, marks=pytest.mark.slow(ci=n < 2)) for n in range(24)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(24))
 def test_generated_rules_match_the_same_events(seed, tmp_path):
     draw, pieces = Random(seed), ASCII + OTHERS * (seed % 2)
     forms = [*selections(draw, pieces), *selections(draw, pieces)]

@@ -27,7 +27,7 @@ def matching(folder, events, pipeline):
     return sorted(n for _, n in on_a_fabric(rules, events, folder / "events.jsonl"))
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("selection", "hits", "misses"), VALUES)
 def test_values_match_as_written(tmp_path, selection, hits, misses):
     detection = f"detection: {{it: {selection}, condition: all of them}}"
@@ -44,7 +44,7 @@ LOGONS = [{"Channel": "Security", "LogonProcessName": e} for e in ("Tea", "Tea "
 DEFENDER = {"Channel": "Microsoft-Windows-Windows Defender/Operational", "SourceName": "Provider"}
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "selection", "events", "expected"),
     [

@@ -24,6 +24,8 @@ from activebroker.shipping.payload import unpack
 from activebroker.simulation.world.call_loop import VirtualLoop
 from activebroker.testing import End, Publish, check_snapshots, run_filter
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Job:
@@ -126,7 +128,7 @@ class Decides(Service):
 WITH_CLIENT = [Decides, Decides(), Decides().__call__, ab.Map(Asks), ab.Map(Asks()), Counts]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [is_due, partial(is_due), ab.Map(wait), *WITH_CLIENT])
 def test_every_form_keeps_the_order_and_has_a_predicate(filter):
     result = run_filter(filter, [Job(-1), *(Job(n, 5 - n) for n in range(5))])
@@ -195,7 +197,7 @@ async def exits_in_a_task():
     await asyncio.create_task(exits())
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("on_error", ["skip", "stop"])
 @pytest.mark.parametrize(
     "harm",

@@ -13,6 +13,8 @@ from activebroker.node.stage.stalls import WatermarkStalls
 from activebroker.runners.aligned.runner import MAGIC, Stored
 from activebroker.windows import Aggregate, Count, Tumbling
 
+pytestmark = pytest.mark.fast
+
 DAY, YEAR = 24 * HOUR, 365 * 24 * HOUR
 PAGES = {"good": 1, "other": 2, "bad": 3}
 
@@ -66,7 +68,7 @@ class Fleet(Clocked):
         return {each.supplier for each in self.failures} | {name for name, _ in self.late}
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [YEAR, DAY, -YEAR, -NOW])
 @pytest.mark.parametrize("start", ["alone", "with the others", "joins", "jumps"])
 @pytest.mark.parametrize("is_corrected", [False, True])
@@ -210,7 +212,7 @@ def test_unwanted_events_with_a_wrong_time_advance_nothing():
     assert fleet.named == {"bad": "set_aside"}
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("errors", "options"),
     [
@@ -244,7 +246,7 @@ class Unguarded(Fleet):
         return super(Clocked, self).run(*items, **facts)
 
 
-@pytest.mark.slow(sample=10, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(100))
 def test_times_that_are_published_at_once_never_meet_the_clock(seed):
     """They begin before, at or after the present, have jumps and disorder, and pass the clock."""

@@ -151,7 +151,7 @@ def expanded(form: str, rng: Random, depth: int) -> str:
     return "".join(one(each) if each in FORMS else each for each in form)
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRANSFORM_SEEDS", 16))))
 def test_generated_transforms(seed: int, tmp_path: Path) -> None:
     rng, (form, output) = Random(seed), OUTPUTS[seed % len(OUTPUTS)]
@@ -188,7 +188,7 @@ def test_a_map_of_json_that_drops_nothing_has_no_condition() -> None:
     assert packed(ab.Map(lambda o: {"euros": o["cents"] / 100}), JSON).predicate == TRUE.to_json()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_half_of_the_corpus_is_exact() -> None:
     cases, exact = [case for case in all_cases() if "transform" in case.constructs], 0
     for case in cases:
@@ -227,7 +227,7 @@ def test_what_needs_its_code(function: Any) -> None:
     assert not packed(ab.Map(function)).transform
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "term",
     [
@@ -319,7 +319,7 @@ class Absent:
         return __import__, ("absent_at_the_broker",)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_place_that_cannot_load_the_code_refuses_it_at_once(monkeypatch: Any) -> None:
     monkeypatch.setitem(sys.modules, "absent_at_the_broker", math)
     vars(needy := Scaled())["library"] = Absent()

@@ -65,7 +65,7 @@ def test_the_clock_moves_on_within_the_first_seconds_of_the_calendar():
     assert told(keyed(Timely, cls).run([batch([*odd, *good])])) == [*odd, *good]
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("where", [0, 5])
 @pytest.mark.parametrize(("annotation", "time"), NEVER)
 def test_a_time_that_stands_for_never_is_lost_and_makes_nothing_late(annotation, time, where):

@@ -13,6 +13,8 @@ from activebroker.shipping.packer import pack
 from activebroker.shipping.payload import unpack
 from activebroker.testing import check_snapshots, run_filter
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass
 class Step:
@@ -69,7 +71,7 @@ def test_the_next_event_gets_a_new_instance(filter, expected):
     check_snapshots(filter, STEPS)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("filter", "expected"), CASES)
 def test_key_groups_forget_across_a_move(fabric, filter, expected):
     steps = fabric.channel("steps", Step)

@@ -155,7 +155,7 @@ EXACT = [
 ]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("body", EXACT, ids=range(len(EXACT)))
 def test_what_users_write_is_exact(body: str, tmp_path: Path) -> None:
     step, rng = Step(function_of(body, tmp_path, (kept := shops()).table), kept), Random(body)
@@ -184,7 +184,7 @@ def expanded(form: str, rng: Random, depth: int) -> str:
     return "".join(one(each) if each in FORMS else each for each in form)
 
 
-@pytest.mark.slow(sample=8, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("TRANSFORM_SEEDS", 16))))
 def test_generated_transforms(seed: int, tmp_path: Path) -> None:
     rng, kept = Random(seed), shops()
@@ -267,7 +267,7 @@ def test_a_join_keeps_the_rules_of_keys(key: Any, text: bool) -> None:
         assert step.compare([json.dumps({"k": some[n % len(some)]}) for n in range(130)]) == 0
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", ["ab", "abcde"])
 @pytest.mark.parametrize(
     "result",
@@ -332,7 +332,7 @@ def test_a_source_parses_for_the_steps_beside_it(tmp_path: Path, monkeypatch: An
     assert [size for size in again if size >= LEAST_JSON_ROWS] == []
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_dead_letters_of_a_chain_are_whole_and_can_be_replayed() -> None:
     with ab.Fabric() as fabric:
         rates, rows = fabric.channel("rates", ab.Json), fabric.channel("rows", ab.Json)
@@ -418,7 +418,7 @@ LINKS = [
 ]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_the_bytes_of_a_chain_do_not_depend_on_its_batches(seed: int, tmp_path: Path) -> None:
     rng, kept, functions = Random(seed), shops(), []

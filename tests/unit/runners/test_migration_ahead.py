@@ -75,7 +75,7 @@ def ready(place, successor):
     return progress
 
 
-@pytest.mark.slow(sample=8, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 def test_events_during_a_migration_count_as_before_it(seed):
     draw, at, aligned = random.Random(seed), len(KEYS), seed % 4 == 3
@@ -119,6 +119,7 @@ def noting(state):
     return state | {"count": 10 // state["count"]}
 
 
+@pytest.mark.fast
 def test_the_cut_migrates_only_the_keys_that_have_changed(migrated):
     place, _ = filled(version())
     successor = place.successor(version(), noting)

@@ -156,7 +156,7 @@ CASES = [
 ]
 
 
-@pytest.mark.slow(sample=11, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(("given", "content", "cls"), CASES)
 def test_divided_work_comes_to_what_one_runner_makes(given: Any, content: type, cls: type) -> None:
     filter = loaded(given, cls)

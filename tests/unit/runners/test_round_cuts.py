@@ -122,7 +122,7 @@ def two_places(kind, rng):
     return first, second
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_other_batches_make_the_same_rounds(kind, seed):

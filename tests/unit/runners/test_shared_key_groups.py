@@ -316,7 +316,7 @@ def test_output_and_failures_are_those_of_one_runner(case, seeds):
         assert all(number == number_of(item) for item, number in got if isinstance(item, str))
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["Counts", "Sessions", "join in order"])
 def test_large_rounds_keep_the_order_of_each_supplier_and_of_each_key(case):
     expected, got = map(flat, both(case, 1, sizes=(150,)))

@@ -20,6 +20,8 @@ from activebroker.runners.aligned import waiting
 from activebroker.testing import Idle, Publish, run_filter
 from activebroker.windows import Aggregate, Count, Tumbling
 
+pytestmark = pytest.mark.fast
+
 
 class Ordered(ab.KeyedFilter):
     key, time, lateness, shared = "page", "at", 2, True
@@ -75,7 +77,7 @@ def play(driven, streams, data):
     return driven.end()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @FEW
 @given(STREAMS, st.booleans(), st.data())
 def test_events_come_by_time_supplier_and_number_unless_late_by_their_own(streams, pushed, data):
@@ -94,7 +96,7 @@ def test_events_come_by_time_supplier_and_number_unless_late_by_their_own(stream
     assert sorted(driven.late) == sorted(row[1:3] for row in rows if row[3])
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @FEW
 @given(STREAMS, st.data())
 def test_timers_and_their_headers_depend_on_neither_batches_nor_arrival(streams, data):
@@ -107,7 +109,7 @@ def test_timers_and_their_headers_depend_on_neither_batches_nor_arrival(streams,
     assert cut.events == whole.events and cut.late == whole.late
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @FEW
 @given(STREAM, st.sampled_from((None, 0, 2)), st.data())
 def test_progress_gives_a_filter_of_one_supplier_the_result_of_all_events(stream, lateness, data):
@@ -228,7 +230,7 @@ def test_an_event_whose_key_expires_as_it_is_made_is_reported():
     assert ["max_jump" in each.error for each in result.errors] == [True, True]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("place", [0, 1, 2])
 @pytest.mark.parametrize("size", [1, 9])

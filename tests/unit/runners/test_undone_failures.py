@@ -283,6 +283,7 @@ class KeyedSum(ab.KeyedFilter):
         self.forward({"total": self.total * RATES[event.content["in"]]})
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("size", [1, 30])
 @pytest.mark.parametrize("filter", [KeyedSum, Selecting, ab.Map(Numbering()), Resourceful, Counted])
 def test_other_places_of_state(filter, size):
@@ -353,6 +354,7 @@ class TimedWithList(Timed):
         self.forward({"times": self.times})
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("filter", [Timed, TimedWithList])
 def test_timers_and_forgetting_are_undone(filter):
     check(filter, orders(80), size=20)
@@ -390,6 +392,7 @@ class FailingIdle(ab.FIFOFilter):
             super().enqueue(event)
 
 
+@pytest.mark.fast
 def test_a_failed_hook_is_undone():
     found = run_filter(FailingIdle, [1, 2, Idle(), 3, Idle()])
     assert (found.contents, len(found.errors)) == ([1, 2, 3], 2)

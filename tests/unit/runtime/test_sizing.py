@@ -114,7 +114,7 @@ def test_a_buffer_has_room_for_two_of_them(
     assert came == [(n, Tick(n)) for n in range(1, sum(lengths) + 1)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_buffer_has_room_for_one_that_is_larger_than_its_usual_room(
     buffer: PublishBuffer,
 ) -> None:

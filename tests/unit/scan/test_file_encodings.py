@@ -22,7 +22,7 @@ def explained(folder):
     return Search(folder, load_rules(), ["activebroker"])(folder / "city.py")
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED)
 def test_a_rule_and_its_helper_are_explained_and_loaded(tmp_path, saved):
     (tmp_path / "city.py").write_bytes(saved(RULE))
@@ -34,7 +34,7 @@ def test_a_rule_and_its_helper_are_explained_and_loaded(tmp_path, saved):
     assert ab.predicate_of(rule, object) == found.predicate
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "data",
     [RULE.encode("cp1252"), RULE.encode("utf-16"), b"# coding: hex\n", b"# coding: none\n"],

@@ -13,6 +13,8 @@ from predicate_extract import Extraction, extract
 from predicate_extract.scan.rules import RuleError, load_rules
 from predicate_extract.scan.search import Search, source_files
 
+pytestmark = pytest.mark.fast
+
 FILES = {
     "shop/__init__.py": "LEAST = 5\n",
     "shop/kinds.py": (
@@ -235,7 +237,7 @@ def test_rules_of_ones_own_find_and_weaken(tree: Path) -> None:
     assert found["rule"].reasons[0].message == "outcomes are late"
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

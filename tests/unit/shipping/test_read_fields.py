@@ -134,7 +134,7 @@ orders = st.lists(
 )
 
 
-@pytest.mark.slow(sample=6, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Counting, Raising, Stopping, Buying, looks, half])
 def test_the_same_as_with_whole_events(filter: object) -> None:
     envelope = packed(filter)

@@ -19,6 +19,8 @@ import pytest
 import activebroker as ab
 from activebroker.testing.script import Script
 
+pytestmark = pytest.mark.fast
+
 CHANCE, GENERATOR = random.Random(1), np.random.default_rng(1)
 
 

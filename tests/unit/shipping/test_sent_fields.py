@@ -15,6 +15,8 @@ from activebroker.shipping.envelopes.signed_envelope import Envelope, verify
 from activebroker.testing import run_filter
 from activebroker.windows import Aggregate, Count, First, Fold, Sum, Tumbling
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class User:
@@ -100,7 +102,7 @@ def results(orders, derived):
         return [repr(each.content) for each in events]
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "fields", "expected"),
     [
@@ -183,7 +185,7 @@ async def awaited(order):
     ("filter", "at"),
     [(Large, "supplier"), (Large, ["atlanta", "dallas"]), (Delayed, "dallas"), (awaited, "dallas")],
 )
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_consumers_of_a_forwarding_filter_get_what_they_need(orders, filter, at, wanted):
     names = wanted or list(Order.__annotations__)
     with orders.derive(filter, fields=["cents"], at=at).subscribe(fields=wanted) as events:

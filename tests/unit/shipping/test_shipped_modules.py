@@ -218,7 +218,7 @@ def test_other_modules_are_told_apart_by_how_surely_they_are_needed():
     assert imports_after(packed(awaited).body).required == ("always",)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("brokers", ["plain"], indirect=True)
 @pytest.mark.parametrize("filter", [ab.Map(gross), Gross, ab.MapBatches(Model, format="numpy")])
 def test_filters_and_versions_have_their_own_module_of_one_name(joined, filter, tmp_path):

@@ -79,7 +79,7 @@ def expected(filter, rows):
     return sorted(repr(asdict(each)) for each in found.contents), len(found.errors)
 
 
-@pytest.mark.slow(sample=15, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILTERS)
 @pytest.mark.parametrize("seed", range(5))
 def test_micro_batches_make_no_difference(name, seed):
@@ -99,7 +99,7 @@ def test_one_bucket_bounds_jumps():
     assert sum(query.lost) < 20
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILTERS)
 def test_a_stored_state_continues(name):
     """The query that has stored it judged each event by its own time."""

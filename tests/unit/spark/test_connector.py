@@ -81,7 +81,7 @@ def publish(channel: ab.Channel, *contents: object) -> None:
         supplier.flush(acknowledged=True)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_field_of_every_kind_goes_to_spark_and_back(scene: Scene) -> None:
     from activebroker.spark.datasource.writers import Rows
 
@@ -99,6 +99,7 @@ def test_a_field_of_every_kind_goes_to_spark_and_back(scene: Scene) -> None:
     assert came == sent and len(came) == 100
 
 
+@pytest.mark.fast
 def test_rows_have_the_fields_of_the_channel_and_their_header(scene: Scene) -> None:
     before = datetime.now(UTC)
     publish(scene.logged("trades"), Trade(7), Block(8, 100))
@@ -107,7 +108,7 @@ def test_rows_have_the_fields_of_the_channel_and_their_header(scene: Scene) -> N
     assert columns == {"n": [7, 8], "_supplier": ["A", "A"], "_seq": [0, 1]}
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("filter", "expected"), [("n IS NOT NULL AND n > 1", [2]), ("n > 1", [2])])
 def test_a_comparison_with_null_selects_no_row(
     scene: Scene, filter: str, expected: list[int | None]
@@ -116,7 +117,7 @@ def test_a_comparison_with_null_selects_no_row(
     assert scene.read(path="trades", filter=filter)["n"].to_pylist() == expected
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "available_now", "expected"),
     [
@@ -188,7 +189,7 @@ def test_the_first_micro_batch_since_latest_has_the_same_rows_again(scene: Scene
     assert first_batch(stream_reader(scene, since="latest"), end) == [1, 2]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_first_micro_batch_fails_if_its_start_has_been_dropped(scene: Scene) -> None:
     trades = scene.logged("trades", segment_bytes=4096, keep_bytes=4096)
     trades.publish_once(pa.table({"n": range(10)}), supplier="A", number=0)
@@ -201,7 +202,7 @@ def test_the_first_micro_batch_fails_if_its_start_has_been_dropped(scene: Scene)
         first_batch(stream_reader(scene), end)
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "stored", ['{"position": 2}', '{"version": 1, "origin": 0, "position": 2}']
 )

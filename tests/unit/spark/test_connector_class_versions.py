@@ -26,7 +26,7 @@ def test_a_query_has_the_grown_schema(scene):  # noqa: F811
     assert scene.read(path="orders").to_pylist() == [first, *newer]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("amount", "error"), [(2.0, None), (2.5, pa.ArrowInvalid), (None, EventRefused)]
 )

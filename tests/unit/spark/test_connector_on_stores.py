@@ -65,7 +65,7 @@ def test_versions_of_the_class(stored):
     compare(stored, 1, filter="place.zip = '' AND amount > 1")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_task_skips_blocks_outlasts_an_outage_and_needs_no_fabric(stored, monkeypatch):
     with stored.logged().supplier("A") as supplier:
         for at in range(0, 1_000_000, 20_000):

@@ -73,7 +73,7 @@ def bucket(supplier: str | None, key: str | None) -> int:
     return (SUPPLIERS.index(supplier) * 7 + KEYS.index(key)) % BUCKETS
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @settings(max_examples=share(40))
 @given(st.lists(ASKED, max_size=40), st.integers(1, 15), st.randoms(use_true_random=False))
 def test_micro_batches(steps: list[Any], size: int, chance: random.Random) -> None:

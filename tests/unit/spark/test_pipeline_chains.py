@@ -93,6 +93,7 @@ def test_each_bucket_follows_the_time_of_all(parts):
     assert sorted(found) == sorted((e.card, e.start, e.cents) for e in expected if e.card != "last")
 
 
+@pytest.mark.fast
 def test_a_stored_state_continues_unless_its_windows_have_changed():
     """It has Order("a", 3, 5)."""
     later = [Order("a", 4, 2), Order("a", 30, 0)]
@@ -112,7 +113,7 @@ def test_equal_keys_have_one_hash_that_never_changes():
         assert {*map(buckets._hash, equal)} == {hash}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [None, "card"])
 def test_a_window_closes_in_the_micro_batch_of_the_window_above(key):
     type, names, links = EventType.of(Order), ("card", "at", "cents"), []
@@ -178,7 +179,7 @@ def joined(sides, states, between=(0, 9)):
     return [(e["left"]["cents"], e["right"] and e["right"]["cents"]) for e in found]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_stored_state_of_a_join_continues():
     """It has bought (a, 1, 10), (a, 5, 20) and (a, 30, 30), of which the last waits for the
     watermark; and paid (a, 2, 1), whose pair is sent, and (b, 8, 0)."""

@@ -31,7 +31,7 @@ def test_each_format_is_stored():
     assert {name.split("-")[1] for name in FILES} == {f"format{n}" for n in range(FORMAT + 1)}
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 def test_a_stored_state_continues_unless_it_has_code_of_another_python(name):
     kind, format, python = name.split("-")

@@ -61,7 +61,7 @@ def values_of(arrow: pa.DataType) -> st.SearchStrategy[Any]:
     return st.integers(0, 100)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @given(st.data())
 def test_carried_columns_come_back(data: st.DataObject) -> None:
     arrow = data.draw(arrow_types())
@@ -114,7 +114,7 @@ def contents(cls: type, count: int) -> list[Any]:
     return [cls(number=n, label=None if n % 3 else "abc", **own[cls]) for n in range(count)]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("input", [EventType.of(Base), ANY])
 @given(data=st.data())
 def test_batches_of_several_types_in_one_table(input: EventType, data: st.DataObject) -> None:

@@ -19,6 +19,8 @@ from activebroker.spark import apply, udf
 from activebroker.spark.dataframe.streams import KEY, Task
 from activebroker.spark.pipeline.applied_chain import PartitionRun, mask
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Tick:

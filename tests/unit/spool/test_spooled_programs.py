@@ -28,6 +28,8 @@ from activebroker.runtime.spool import thread
 from activebroker.spool import forwarder
 from activebroker.spool.forwarder import Forwarder
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Reading:
@@ -166,7 +168,7 @@ def test_a_hub_without_its_data_gets_the_backlog_when_it_has_its_log_again(hub, 
         assert hub.logged(2) == [0, 1]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("logs", [False, True])
 def test_a_subscription_returns_after_the_backlog_has_left(hub, monkeypatch, logs):
     if not logs:
@@ -207,7 +209,7 @@ def test_a_running_program_outlives_its_hub(hub):
     assert hub.logged() == [*range(1000)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_full_spool_makes_publish_wait(hub):
     hub.run([0])  # the spool learns that the channel has a log, and will wait for it
     hub.stop()
@@ -256,7 +258,7 @@ def test_a_clock_that_jumps_deletes_no_backlog(hub, monkeypatch, years):
     assert hub.logged() == [*range(501)]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("part", [0.0, 0.5, 1.0])
 def test_a_full_disk_loses_and_repeats_nothing(hub, monkeypatch, part):
     def write(descriptor, buffers):
@@ -285,7 +287,7 @@ def test_a_torn_tail_is_cut_off(hub):
     assert hub.logged() == [0, 1]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("as_image", [False, True])
 def test_new_events_of_a_restored_spool_are_not_taken_for_repeats(hub, as_image):
     hub.run([0])
@@ -453,7 +455,7 @@ def test_events_for_a_closed_channel_wait_for_the_next_one(hub, caplog, monkeypa
         assert next(iter(channel.subscribe(timeout=PATIENCE))).content.n == 1
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [None, "hub", "supplier"])
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_first_subscriber_counts_though_it_wants_nothing_of_the_offer(hub, caplog, at, is_late):

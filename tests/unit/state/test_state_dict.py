@@ -34,6 +34,8 @@ from activebroker.state.entry_records import EntryRecords
 from activebroker.state.scratch import SCRATCH, Scratch
 from derivation.protocol import InBlocks
 
+pytestmark = pytest.mark.fast
+
 STORED = Path(__file__).with_name("stored")
 TWO_KEYS, ALL_KEYS = 0, 1 << 40  # bytes of a cache
 
@@ -143,7 +145,7 @@ KEYS = [*range(12), 1.0, True, 2.5, None, "a", b"a", ("a", 1), ("a", 1.0), date(
 KEYS += [Name(1), Name(2), (Name(1), 2), frozenset([1])]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_it_is_a_dict_wherever_it_moves(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     draw, model, ahead = random.Random(seed), dict[Any, Any](), Ahead()
@@ -219,7 +221,7 @@ def thousands(cache: int = ALL_KEYS, key: Callable[[int], Any] = int) -> Place:
     return Place(StateDict(entries), size=8192, cache=cache)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("changing", [1, 30, 300])
 def test_a_snapshot_costs_what_has_changed_and_the_store_stays_bounded(changing: int) -> None:
     place, rng = thousands(), random.Random(1)

@@ -77,7 +77,7 @@ HEADS = [
 ]
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"), [(old, new) for old in HEADS for new in HEADS if old == new or "@" in new]
 )

@@ -64,7 +64,7 @@ def in_due_order(store):
     return list(dict.fromkeys(found))
 
 
-@pytest.mark.slow(sample=10, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_the_store_equals_a_dict(seed, monkeypatch):
     draw, table, saved = random.Random(seed), {}, Checkpoints()
@@ -105,7 +105,7 @@ def test_the_store_equals_a_dict(seed, monkeypatch):
     assert not table
 
 
-@pytest.mark.slow(sample=10, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_rows_that_share_hashes_are_found_together_until_they_expire(seed, monkeypatch):
     draw, saved = random.Random(seed), Checkpoints()

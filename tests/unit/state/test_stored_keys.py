@@ -37,7 +37,7 @@ def drawn(draw, count, at=0):
         yield Asked(key, at - draw.choice([0, 0, 5, 15]), do, draw.choice([-20, 5, 30, 200]))
 
 
-@pytest.mark.slow(sample=8, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(32))
 def test_timers_and_expiries_equal_the_model_through_checkpoints_and_moves(seed):
     draw = random.Random(seed)

@@ -57,7 +57,7 @@ def both(filter):
     return Place(filter), Place(filter, cache=ALL_KEYS, block=1 << 20)
 
 
-@pytest.mark.slow(sample=8, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_a_series_of_upgrades_gives_the_same_states(seed):
     draw, places, at = random.Random(seed), both(version()), 0
@@ -129,7 +129,7 @@ def test_a_first_ttl_reads_a_stored_key_only_when_that_expires(monkeypatch):
     assert place.run(Asked("c", 150)) == [*(("expired", e, 1) for e in [*KEYS, "a"]), ("c", 1)]
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_a_first_ttl_counts_from_the_first_event_for_all_keys(seed):
     draw, at = random.Random(seed), 0

@@ -21,6 +21,8 @@ from activebroker.protocol.copies import BLOCK, Record
 from activebroker.storage import DataDirectory, restore_snapshot, snapshots, take_snapshot
 from activebroker.storage.block_files import LEAST_BYTES
 
+pytestmark = pytest.mark.fast
+
 THREE = "atlanta", "dallas", "houston"
 
 
@@ -166,7 +168,7 @@ class Hoard(ab.FIFOFilter):
         super().enqueue(event.replace(Order("a", self.total * (self.bulk == bulk))))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_three_brokers_store_a_state_once_and_repair_each_other(tmp_path):
     with Brokers(tmp_path, *THREE) as brokers:
         brokers.start()

@@ -88,7 +88,7 @@ def test_a_lone_broker_does_not_take_its_own_fabric_for_a_later_one(tmp_path, re
             assert keeper.node is node and node.data_id.epoch > 0
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_old_data_that_returns_first_undoes_nothing(three):
     three.kill("atlanta")
     with three.connect() as fabric:

@@ -17,7 +17,7 @@ class Last(ab.FIFOFilter):
         super().enqueue(self.last)
 
 
-@pytest.mark.slow(sample=3, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["nothing", "publish", "hold"])
 @pytest.mark.parametrize("reader", ["filter", "filter below a condition", "log"])
 def test_acknowledged_events_are_not_given_up(tmp_path, monkeypatch, caplog, reader, then):

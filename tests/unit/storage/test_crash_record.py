@@ -8,6 +8,8 @@ from activebroker.directory.recovery.quarantine import Budget
 from activebroker.runtime.threads import stage_threads
 from activebroker.runtime.threads.crash_record import FILE, CrashRecord, Deaths
 
+pytestmark = pytest.mark.fast
+
 ONE, OTHER = b"one.....start...", b"other...start..."
 
 
@@ -74,7 +76,7 @@ class Tripled(ab.FIFOFilter):
         super().enqueue(event.replace(3 * event.content))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_without_workers_a_filter_that_has_had_its_attempts_waits(tmp_path, monkeypatch, caplog):
     marks, admit = [], CrashRecord.admit
     monkeypatch.setattr(stage_threads, "HAS_WORKERS", False)

@@ -14,6 +14,8 @@ from activebroker.core.timeouts import PROGRAM_RETURN_TIMEOUT
 from activebroker.log import Log
 from activebroker.storage import DataDirectory, take_snapshot
 
+pytestmark = pytest.mark.fast
+
 
 def stored(data):
     return stored_rows(data, "SELECT 1 FROM records WHERE channel='first' AND kind='state'")
@@ -41,7 +43,7 @@ class Stopping(Sum):
         super().enqueue(event)
 
 
-@pytest.mark.slow(sample=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["consumer", "atlanta"])
 @pytest.mark.parametrize("filter", [Sum, Undetermined])
 def test_a_kept_filter_goes_on_with_its_state_at_its_place(tmp_path, at, filter):

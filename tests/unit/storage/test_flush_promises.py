@@ -61,7 +61,7 @@ class Unchanged(ab.FIFOFilter):
         super().enqueue(event)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_a_kept_filter_that_is_stopped_acknowledges_nothing(durable, way):
     orders = durable.channel("orders", Order)
@@ -81,7 +81,7 @@ def test_a_kept_filter_that_is_stopped_acknowledges_nothing(durable, way):
             publish(later, 1)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_nor_does_it_before_its_broker_has_reported_the_stop(durable, monkeypatch):
     told = Directory.told
 
@@ -170,7 +170,7 @@ def test_a_flush_waits_for_the_log_of_a_filter_at_the_supplier(fabric, tmp_path)
     assert logged(fabric) == [1, 3]
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", ["log", "channel", "root"])
 @pytest.mark.parametrize("of", ["orders", "totals"])
 def test_a_waiting_flush_raises_when_a_failed_log_is_closed(fabric, tmp_path, caplog, of, closed):

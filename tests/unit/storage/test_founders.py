@@ -40,7 +40,7 @@ def start(brokers, name, *seeds):
     brokers.running[name] = Broker(name, address, brokers.key, data, join)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("lists_itself", [True, False])
 def test_the_first_by_name_founds_if_no_list_decides(tmp_path, founders, lists_itself):
     with Brokers(tmp_path, *THREE) as brokers:
@@ -71,7 +71,7 @@ def test_answers_through_a_load_balancer_found_nothing(
         assert not founders
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_only_a_broker_that_lacks_others_says_that_it_listens_before_it_has_joined(
     tmp_path, founders, monkeypatch
 ):
@@ -107,7 +107,7 @@ def test_a_lone_broker_may_list_itself_by_its_host_name(tmp_path, founders):
         until(lambda: brokers.running["atlanta"].keeper, 15)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("replicated", [True, False])
 def test_ping_fails_for_brokers_of_two_fabrics(replicated):
     key, any_port = ab.generate_key(), "tcp://127.0.0.1:*"

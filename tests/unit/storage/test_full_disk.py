@@ -55,7 +55,7 @@ with ab.Fabric(["atlanta"], data=crashed) as fabric:
 """
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_nothing_is_acknowledged_on_a_full_disk_and_nothing_acknowledged_is_lost(tmp_path):
     unshare = ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c"]
     mount = 'mount -t tmpfs -o size=2m tmpfs "$0"'

@@ -54,6 +54,7 @@ def crashed(data, tmp_path):
     return shutil.copytree(data.path, tmp_path / "crashed")
 
 
+@pytest.mark.fast
 def test_a_state_that_hardly_changes_takes_few_pages(data):
     draw, wal = random.Random(1), data.path / "fabric.db-wal"
     write(data, {STATE: (state := draw.randbytes(30_000))})
@@ -66,7 +67,7 @@ def test_a_state_that_hardly_changes_takes_few_pages(data):
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 def test_each_write_outlasts_a_kill(data, seed, tmp_path, monkeypatch):
     monkeypatch.setattr(journal, "MOST_RECORDS", 5)
     draw, model, live = random.Random(seed), {}, data
@@ -86,7 +87,7 @@ def test_each_write_outlasts_a_kill(data, seed, tmp_path, monkeypatch):
     assert stored(live.path) == model and not query(live.path, "SELECT * FROM journal")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_power_cut_leaves_the_writes_that_had_returned(data, tmp_path, monkeypatch):
     """The log is synced with each write, and the next one may be torn anywhere. The note of the
     last write is not synced, and may be as old as the first."""

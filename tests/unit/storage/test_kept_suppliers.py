@@ -26,7 +26,7 @@ def deploy(fabric, folder):
     return orders
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["direct", "relay", "causal"])
 def test_the_stream_ends_only_when_a_supplier_does_not_keep_it(fabric, tmp_path, way):
     fabric.channel("orders", Order, order="causal" if way == "causal" else None)

@@ -92,7 +92,7 @@ def test_positions_stay_after_retention(url):
     assert "has opened" in run("copy-log", "log", url, code=2)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_copy_is_interrupted_at_every_write(url, monkeypatch):
     with embedded() as fabric:
         sell(logged(fabric), *range(5))
@@ -121,7 +121,7 @@ def test_a_copy_is_interrupted_at_every_write(url, monkeypatch):
             assert Path(f"back{writes}", each.name).read_bytes() == each.read_bytes()
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["another", "another, shortened", "older", "forked"])
 def test_no_other_log_is_overwritten_or_continued(url, other):
     with embedded() as fabric:

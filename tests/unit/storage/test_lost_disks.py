@@ -82,7 +82,7 @@ def await_note(brokers):
     return until(lambda: [e for e in notes.glob("?" * 32) if len(e.read_text().split()) == 2])[0]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_first_broker_without_join_acknowledges_nothing_with_an_empty_disk(tmp_path, caplog):
     with Brokers(tmp_path, *THREE) as brokers:
         start(brokers, *THREE, lists=False)
@@ -119,7 +119,7 @@ def test_a_first_broker_founds_a_new_fabric_once_all_data_is_known_to_be_lost(
         await_one_fabric(brokers)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_first_broker_founds_no_second_fabric_while_the_others_are_down(tmp_path, caplog):
     with Brokers(tmp_path, *THREE) as brokers:
         start(brokers, *THREE)
@@ -255,7 +255,7 @@ def refusing(caplog):
     return {each.split("'")[1] for each in said}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_all_brokers_of_a_second_fabric_stop_when_one_of_the_first_calls(tmp_path, caplog):
     with Brokers(tmp_path, *THREE, "eugene", "fresno") as brokers:
         start(brokers, *THREE, lists=False)
@@ -283,7 +283,7 @@ def connected(brokers):
         return brokers.connect()
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", ["atlanta", "dallas"])
 def test_a_second_fabric_without_data_directories_joins_the_first(tmp_path, caller):
     with Brokers(tmp_path, *THREE) as brokers:

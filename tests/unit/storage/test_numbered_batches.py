@@ -63,7 +63,7 @@ def test_kept_batches_share_their_state_until_one_ends_the_stream(fabric, tmp_pa
     assert logged(fabric) == [1, 3, 4, 6, 10, -10, 1, -1]
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", "supplier"])
 @pytest.mark.parametrize("own_log", [True, False])
 def test_a_batch_that_all_have_is_dropped_when_it_comes_again(tmp_path, own_log, at):
@@ -84,7 +84,7 @@ class Fails(ab.FIFOFilter):
         super().enqueue(event)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_discarded", [False, True])
 def test_a_batch_that_comes_again_makes_no_second_letters(tmp_path, is_discarded):
     with start(tmp_path) as fabric:

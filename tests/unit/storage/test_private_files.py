@@ -70,6 +70,7 @@ def test_a_log_of_an_earlier_release_becomes_private(tmp_path):
     assert not readable(tmp_path / "log")
 
 
+@pytest.mark.fast
 def test_the_spool_of_a_device_with_its_wal(tmp_path):
     with embedded() as hub:
         hub.channel("patients", ab.Json)

@@ -39,7 +39,7 @@ def a_missing_package(patch):
     patch.delitem(sys.modules, "a_module_of_two_runs")
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("filter", "change", "why"),
     [

@@ -6,7 +6,7 @@ from durable_for_tests import Brokers, Order, channel_status, until
 from activebroker.node.programs import departure
 
 
-@pytest.mark.slow(sample=3, ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["handed over", "routed", "came later"])
 def test_a_subscription_gets_what_was_on_its_way_to_its_relay(tmp_path, monkeypatch, how):
     monkeypatch.setattr(departure, "SUBSCRIBER_RETURN_TIMEOUT", 600)  # nobody waits for the relay

@@ -116,7 +116,7 @@ def test_the_letter_stays_if_nobody_retains_its_event(tmp_path, restarts):
             assert cents(events, 1) == [2]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["join", "below", "closed"])
 def test_other_shapes(durable, shape):
     roots = [durable.channel(name, Order) for name in ("orders", "others")]

@@ -59,7 +59,7 @@ def reused():
         return reader.reused
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_lost", [False, True])
 @expects_gaps("restored")
 def test_readers_of_a_log_that_is_restored_alone(is_lost):
@@ -84,7 +84,7 @@ def test_readers_of_a_log_that_is_restored_alone(is_lost):
     assert reused() == (Reused(2, None if is_lost else 4),)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @expects_gaps("restored")
 def test_a_log_that_is_logged_again_beside_its_database():
     with logged(0, 1, data="data"):
@@ -96,7 +96,7 @@ def test_a_log_that_is_logged_again_beside_its_database():
         assert read(channel, since=0) == ([0, 1, 12], ["restored"])
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_later_restores_keep_the_positions_of_earlier_ones():
     write(0, 1, backup="monday")
     write(2, 3, backup="tuesday")

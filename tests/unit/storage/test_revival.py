@@ -164,7 +164,7 @@ def test_a_chain_with_keys_and_a_large_state_is_deployed_from_the_top(tmp_path):
             assert pay(fabric, 1) == [count]
 
 
-@pytest.mark.slow(sample=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_stopped_filter_starts_again_from_its_checkpoint(tmp_path, restarts):
     class Stopping(Sum):
@@ -216,7 +216,7 @@ def test_a_kept_filter_at_its_suppliers_that_runs_nowhere_ends_no_state_below_it
         assert channel_status(fabric, "all")["instead"] == ""
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_the_log_of_a_stopped_filter_continues_with_it_and_keeps_its_groups(tmp_path, restarts):
     class Stopping(Sum):

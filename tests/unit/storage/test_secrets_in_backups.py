@@ -34,6 +34,7 @@ def with_sink(url, **options):
     return shop
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("url", "options"),
     [
@@ -139,6 +140,7 @@ def valid(data, keys):
     return {e.name for e in members if e.why_refused(keys[e.name], time.time()) == ""}
 
 
+@pytest.mark.fast
 def test_the_only_database_of_the_fabric_knows_the_valid_tokens(tmp_path, fabric_with_members):
     restore_backup(tmp_path / "backup", tmp_path / "data", set_aside=True)
     assert valid(tmp_path / "data", fabric_with_members) == {"kept"}

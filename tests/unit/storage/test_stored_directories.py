@@ -18,8 +18,10 @@ from shop_for_tests import Order, deploy
 import activebroker as ab
 from activebroker.storage.database import FORMAT
 
+pytestmark = pytest.mark.fast
 
-@pytest.mark.slow(sample=2, ci=True)
+
+@pytest.mark.slow
 @pytest.mark.parametrize("version", range(1, FORMAT + 1))
 @pytest.mark.parametrize(
     ("python", "deploys"), [("", True), ("_python3.14", True), ("_python3.14", False)]

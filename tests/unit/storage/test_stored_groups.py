@@ -37,7 +37,7 @@ def test_a_commit_is_on_disk_when_it_returns(tmp_path):
             assert cents(events, 9) == expected
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_member_that_subscribes_anew_between_two_nodes_of_its_program_continues(tmp_path):
     with Brokers(tmp_path, "atlanta") as brokers:
         brokers.start()

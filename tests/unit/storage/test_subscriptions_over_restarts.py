@@ -33,7 +33,7 @@ def gate(monkeypatch):
     return opened
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["in time", "late", "late, with logs"])
 @expects_gaps("consumer_away")
 def test_a_subscription_has_a_gap_only_if_it_misses_events(tmp_path, monkeypatch, gate, how):
@@ -85,7 +85,7 @@ def test_a_subscription_has_a_gap_only_if_it_misses_events(tmp_path, monkeypatch
                 assert [each.value for each in metric.samples] == [1] * 3
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_sink_whose_program_stays_away_leaves_a_gap(tmp_path, monkeypatch, gate):
     monkeypatch.setattr(connectors, "CHANNEL_RETURN_TIMEOUT", 0.5)
     with Brokers(tmp_path, "hub") as brokers:
@@ -115,7 +115,7 @@ def test_a_program_that_loses_its_fabric_while_it_closes_does_not_wait_for_it(tm
             assert "was not back" not in str(error.value)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("interrupted", [Subscribe, SubscribeAcross, OpenSupplier])
 def test_a_call_that_a_restart_interrupts_gives_a_working_handle(
     tmp_path, monkeypatch, interrupted

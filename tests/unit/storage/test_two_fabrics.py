@@ -58,7 +58,7 @@ def ranges(gaps):
     return [(each.cause, each.supplier, each.first, each.last) for each in gaps]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [run_full, run_small])
 def test_what_another_fabric_has_acknowledged_is_a_gap(tmp_path, fabrics, run):
     (key, first, second), spool, gaps, others = fabrics, tmp_path / "spool", [], []

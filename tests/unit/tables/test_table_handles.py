@@ -10,6 +10,8 @@ from brokers_for_tests import until
 import activebroker as ab
 from activebroker import aio
 
+pytestmark = pytest.mark.fast
+
 
 def test_the_program_reads_what_it_has_published(fabric):
     customers = fabric.channel("customers", ab.Json)

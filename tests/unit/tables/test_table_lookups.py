@@ -16,6 +16,8 @@ import activebroker as ab
 from activebroker import errors
 from activebroker.testing import check_snapshots, run_filter
 
+pytestmark = pytest.mark.fast
+
 NOW = 1_700_000_000
 
 
@@ -87,7 +89,7 @@ def readers(table):
     }
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", readers(None))
 def test_each_kind_of_filter_looks_up_as_of_its_event(kind):
     rows = [{"card": "a", "at": 7, "closed": True}, {"card": "a", "at": 5}]

@@ -56,7 +56,7 @@ def expected(rows, key, at):
 TIMES = [-(10**12), -1, 0, 0.25, 0.5, 1, 7, 3 << 30, (3 << 30) + 1, 10**12, 10**12 + 1, 10**18]
 
 
-@pytest.mark.slow(sample=16, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("timed", [False, True])
 @pytest.mark.parametrize("text", [False, True])
 @pytest.mark.parametrize("seed", range(4))
@@ -355,6 +355,7 @@ def test_a_copy_refuses_a_damaged_run():
         kept.restart_reader()
 
 
+@pytest.mark.fast
 def test_a_stored_table_continues():
     kept = large(("shop", "id"), time="at", text=True)
     stored = msgspec.msgpack.decode(STORED.read_bytes())

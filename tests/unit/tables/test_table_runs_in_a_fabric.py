@@ -39,7 +39,7 @@ def holders(shop, events, count=400):
     return {event.content["holder"] for event in islice(events, count)}
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_the_keeper_and_a_reader_move(fabric):
     cards, payments = fabric.channel("cards", Card), fabric.channel("payments", ab.Json)
     table = cards.table(key="id", at="atlanta")

@@ -15,7 +15,7 @@ from derivation.protocol import InBlocks
 STORED = Path(__file__).with_name("stored") / "table_1.msgpack"
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("time", [None, "at"])
 @pytest.mark.parametrize("seed", range(3))
 def test_each_version_stays_the_same_through_compactions_and_recoveries(seed, time, monkeypatch):

@@ -25,6 +25,8 @@ from activebroker.testing import (
     run_filter,
 )
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Trade:
@@ -159,7 +161,7 @@ def lost(failures):
     return sorted((each.filter, each.supplier, each.seq, each.error) for each in failures)
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_the_result_is_that_of_a_fabric(fabric, case):
     filter, steps = CASES[case]
@@ -186,7 +188,7 @@ def test_the_result_is_that_of_a_fabric(fabric, case):
     assert bool(result.errors) == (case in ("function", "errors", "stop", "keyed"))
 
 
-@pytest.mark.slow(sample=6, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 def test_a_sound_filter_survives_snapshots(case):
     assert check_snapshots(*CASES[case]) == run_filter(*CASES[case])

@@ -79,7 +79,7 @@ def run_until(done, *transports):
     return heads
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @NEEDS_IPV6
 def test_a_fabric_on_ipv6_and_a_member_on_ipv4(broker):
     first = broker("atlanta", "tcp://[::1]:*").address
@@ -90,7 +90,7 @@ def test_a_fabric_on_ipv6_and_a_member_on_ipv4(broker):
         assert filters_at(fabric, "dallas")
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @NEEDS_IPV6
 @pytest.mark.parametrize(
     ("listen", "ips"),
@@ -119,7 +119,7 @@ def test_an_unknown_name_is_named_and_never_stands_for_loopback(broker):
         ab.connect(hub.bound, KEY)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_unknown_name_among_several_addresses_is_passed_over(broker):
     with ab.connect(f"tcp://nowhere.test:7400,{broker('atlanta').address}", KEY) as fabric:
         assert filters_at(fabric, "atlanta")

@@ -28,6 +28,8 @@ from activebroker.transport.codec import FIRST_SLOT, FRESH, HEADER, HISTORY, LAR
 from activebroker.transport.contexts import context_of
 from activebroker.transport.governor import Governor
 
+pytestmark = pytest.mark.fast
+
 KEY, LISTEN = generate_key(), "tcp://127.0.0.1:*"
 NOISE = random.Random(0).randbytes(200)
 

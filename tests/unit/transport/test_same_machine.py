@@ -63,7 +63,7 @@ def may_make_networks() -> bool:
         return False
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_peer_finds_the_socket(temporary):
     path = own()
     assert peer_socket(KEY, ADDRESS) is None
@@ -72,7 +72,7 @@ def test_a_peer_finds_the_socket(temporary):
         assert seen_by_another_process(temporary) == [str(path), str(path)]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.skipif(not may_make_networks(), reason="may not make network namespaces")
 def test_who_is_in_another_network_is_on_another_machine(temporary):
     path = own()

@@ -22,6 +22,8 @@ from activebroker.transport.pieces import PIECE
 from activebroker.transport.same_machine import peer_socket
 from activebroker.transport.zeromq import BURST, COPY_BELOW
 
+pytestmark = pytest.mark.fast
+
 KEY = generate_key()
 LISTEN = "tcp://127.0.0.1:*"
 Make = Callable[..., ZeroMQTransport]
@@ -159,7 +161,7 @@ def answering(sockets: Path) -> Iterator[tuple[int, str]]:
     path.unlink()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @ON_ONE_MACHINE
 def test_a_peer_that_was_killed_has_ended(make, answering):
     a, (pid, address) = make("a"), answering
@@ -180,7 +182,7 @@ def test_a_peer_that_was_killed_has_ended(make, answering):
     assert list(a.ended()) == [], "it is told once"
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @ON_ONE_MACHINE
 def test_a_peer_that_stands_still_has_not_ended(make, answering):
     a, (pid, address) = make("a"), answering
@@ -315,7 +317,7 @@ def test_a_large_frame_is_heard_of_while_it_comes(make: Make) -> None:
     assert [bytes(head) for head, _ in receive(there, 2)] == [b"second", b"third"]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("sockets", ["tcp"], indirect=True)
 def test_close_does_not_wait_for_frames_to_peers_that_have_just_gone(make):
     """In about one round of four, a connection ends while the router closes."""

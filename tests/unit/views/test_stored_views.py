@@ -11,6 +11,8 @@ import activebroker as ab
 from activebroker.views import step
 from activebroker.windows import Count, CountDistinct, Max, Sum, Top
 
+pytestmark = pytest.mark.fast
+
 STORED = Path(__file__).with_name("stored")
 
 
@@ -28,7 +30,7 @@ def publish(fabric, channel, rows):
         supplier.publish_batch(rows)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_stored_views_continue(tmp_path):
     shutil.unpack_archive(STORED / "format_1.tar.xz", tmp_path, filter="data")
     with ab.Fabric(data=tmp_path) as fabric:

@@ -65,6 +65,7 @@ def taken(events, count):
     return [(each.tombstone, each.content) for each in islice(events, count)]
 
 
+@pytest.mark.fast
 def test_a_chain_begins_with_the_present_rows_and_follows_both_tables(fabric):
     rows = [{"id": n, "customer": n % 2, "cents": 10 * n, "paid": n == 4} for n in range(1, 6)]
     orders, order = table_of(fabric, "orders", rows)
@@ -83,6 +84,7 @@ def test_a_chain_begins_with_the_present_rows_and_follows_both_tables(fabric):
     assert "north" not in totals and totals["south"]["cents"] == 40
 
 
+@pytest.mark.fast
 def test_changes_have_each_difference_once(fabric):
     items, put = table_of(fabric, "items", [{"id": 1, "n": 1}])
     items.sync()
@@ -232,7 +234,7 @@ def test_the_same_call_finds_a_view_and_another_closure_does_not(fabric):
     assert 2 in views[2] and 2 in items
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_large_tables_and_groups_leave_memory_and_move(monkeypatch):
     def small(blocks, real=stage_threads.StageBlocks, **options):
         return real(blocks, 1000, **options)

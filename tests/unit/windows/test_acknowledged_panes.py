@@ -35,7 +35,7 @@ def results(window, batches, **options):
         return sorted(tuple(dict(each.content).values()) for each in events), len(counts.errors)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("lateness", [0, 4, 40])
 @pytest.mark.parametrize("window", [Tumbling(10), Hopping(10, 5), Session(3)], ids=str)
 def test_acknowledgements_change_no_result(window, lateness):
@@ -47,7 +47,7 @@ def test_acknowledgements_change_no_result(window, lateness):
     assert results(window, batches, lateness=lateness, partial=True) == whole and not whole[1]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_acknowledged_events_outlive_their_supplier(tmp_path):
     cluster = Cluster(tmp_path, data=False, replicated=False, workers=False)
     try:

@@ -157,7 +157,7 @@ def without_store(operator, cls):
     return run
 
 
-@pytest.mark.slow(sample=25, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5 * len(KINDS)))
 def test_a_small_cache_changes_nothing(seed, monkeypatch):
     """Through checkpoints, recoveries, moves, upgrades and resets of the watermark. The windows in
@@ -233,7 +233,7 @@ def decoded(monkeypatch):
     return counts
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("window", [Tumbling(20), Hopping(20, 10), Session(8)])
 def test_a_recovery_and_an_upgrade_read_no_window_and_closing_reads_few_at_a_time(window, decoded):
     run, store = by_rider(window), BlockStore(2000)
@@ -250,7 +250,7 @@ def test_a_recovery_and_an_upgrade_read_no_window_and_closing_reads_few_at_a_tim
     assert [each.rider for each in run.results[:1000]] == list(range(1000))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["a", ["a", "b"]], ids=["one", "key groups"])
 def test_cold_windows_move_and_are_upgraded_on_a_fabric(at, decoded, monkeypatch):
     def counts(**more):
@@ -550,7 +550,7 @@ def write():
         file.write(msgspec.msgpack.encode(found))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_stored_state_with_runs_continues():
     form = dict[str, tuple[InBlocks, dict[str, bytes]]]
     stored = msgspec.msgpack.decode(FIXTURE.read_bytes(), type=form)

@@ -237,7 +237,7 @@ def test_a_broker_without_the_source_keeps_the_type(monkeypatch):
     assert Run(final, Run(partial, Trade).output.cls).output.schema.field("s").type == "int64"
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("partial", [False, True])
 @pytest.mark.parametrize("at", ["a", ["a", "b"]], ids=["one", "groups"])
 def test_through_an_upgrade_with_fewer_fields_and_a_table(at, partial):

@@ -43,6 +43,7 @@ def results(filter, rows, type=ab.Json):
     return found.contents
 
 
+@pytest.mark.fast
 def test_windows(steps):
     rows, on = steps
     assert [e.n for e in results(Aggregate(Session(STEP), n=Count(), **on), rows)] == [COUNT]
@@ -117,7 +118,7 @@ def test_a_timer_among_iso_times_comes_back_as_it_was_set(spelled, is_shared):
     assert results(filter, rows) == wanted
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [False, True])
 @pytest.mark.parametrize(("at", "to"), [("a", "b"), (["a", "b"], ["c", "d"])])
 def test_iso_times_move_and_run_in_key_groups(at, to, is_shared):

@@ -47,7 +47,7 @@ def pairs():
     return pattern.followed_by("b", lambda w: True)
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "count"),
     [
@@ -72,7 +72,7 @@ def test_a_step_inherits_the_time_unit(steps, count):
     assert len(last_of(lambda f, views: steps(f, views.derive(MINUTES)), times)) == count
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_upgrade_keeps_the_inherited_unit():
     with ab.Fabric() as fabric:
         views = fabric.channel("views", ab.Json)
@@ -89,7 +89,7 @@ def early(window):
     return Aggregate(window, time="at", emit_every=10, n=Count())
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("window", [Tumbling(60), Global()], ids=str)
 def test_early_results_are_not_added_up(window):
     def total(*steps):
@@ -110,6 +110,7 @@ def test_early_results_are_not_added_up(window):
     assert total(lambda e: e.map(lambda w: {"n": w["n"], "done": w["final"]})) == [120]
 
 
+@pytest.mark.fast
 def test_sessions_by_their_starts_need_a_lateness():
     with ab.Fabric() as fabric:
         visits = fabric.channel("views", ab.Json).derive(

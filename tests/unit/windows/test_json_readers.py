@@ -138,7 +138,7 @@ def selected(predicate, batch):
     return found and (list(found.rows), found.certain)
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("where", CONDITIONS)
 def test_a_predicate_has_pythons_answer_for_each_row(where):
     predicate = extraction_of(stored(where), JSON, False).predicate
@@ -166,7 +166,7 @@ def iso_time(random, is_odd):
     return "".join(random.choice(each[is_odd and random.random() < 0.3]) for each in parts)
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"unit": "ms"}, {"last": LAST_SECOND}])
 def test_times_are_those_of_the_objects(options):
     scale = replace(TimeScale("float"), **options)
@@ -267,7 +267,7 @@ def outcome(script, seed):
     return found
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FILTERS)
 def test_results_and_dead_letters_are_those_of_the_objects(name):
     script = Script(FILTERS[name], [], ab.Json, end=False)

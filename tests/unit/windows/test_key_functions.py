@@ -52,7 +52,7 @@ def fabric():
         yield fabric
 
 
-@pytest.mark.slow(ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [days, partial_days, sessions, pairs])
 @pytest.mark.parametrize("key", [network, lambda hit: network(hit)], ids=["typed", "lambda"])
 @pytest.mark.parametrize(("at", "to"), [("a", "b"), (["a", "b"], ["b"])], ids=["one", "groups"])
@@ -91,7 +91,7 @@ def both(hit) -> tuple[str, int]:
     return hit.ip[:2], 1
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [days, pairs])
 @pytest.mark.parametrize(
     ("key", "value"),

@@ -33,7 +33,6 @@ from activebroker.windows import (
 )
 
 SHAPES = [Tumbling(12), Hopping(12, 4), Hopping(10, 4), Session(3), Global()]
-SEEDS = [pytest.param(n, marks=pytest.mark.slow(ci=n < 5)) for n in range(100)]
 
 
 @dataclass(frozen=True)
@@ -49,6 +48,7 @@ def counts(window, times, **options):
     return [tuple(vars(e).values()) for e in found.contents], [times[e.seq] for e in found.errors]
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("window", "times", "results", "late"),
     [
@@ -114,7 +114,8 @@ def by_definition(window, streams, lateness):
     return {k: sorted(v, key=lambda e: (e.at, e.id)) for k, v in windows.items() if v}, late
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(100))
 @pytest.mark.parametrize("mode", ["plain", "partial", "key groups"])
 def test_results_equal_the_definition_in_any_batches(mode, seed):
     random, window = Random(seed), SHAPES[seed % len(SHAPES)]
@@ -194,7 +195,7 @@ def fabric():
         yield made
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", PLACES)
 @pytest.mark.parametrize("fails", ["above", "itself", "by the rule"])
 def test_a_replayed_letter_counts_while_its_window_is_open(fabric, mode, fails):
@@ -259,7 +260,7 @@ def test_an_event_that_misses_some_windows_is_a_letter_that_no_replay_counts(fab
     assert "lateness=1 would have kept it. It has counted only" in letter.error
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", PLACES)
 def test_a_replayed_letter_that_misses_some_windows_counts_once(fabric, mode):
     def window(**rule):
@@ -309,7 +310,7 @@ def test_the_log_names_the_lateness_that_would_have_kept_an_event(caplog, window
     assert not run_filter(patient, contents, ab.Json).errors
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("window", SHAPES)
 def test_stragglers_outlast_a_snapshot(window):
     aggregate = Aggregate(window, key="shop", time="at", all=Collect("at"), last=Last("at"))

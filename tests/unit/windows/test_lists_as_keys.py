@@ -33,7 +33,7 @@ FILTERS = {
 }
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["atlanta", ["atlanta", "dallas"]], ids=["whole", "key groups"])
 @pytest.mark.parametrize("name", FILTERS)
 def test_the_dead_letter_names_the_value_and_the_remedy(name, at):

@@ -69,7 +69,7 @@ def bounds(readings, size, offset):
     return found
 
 
-@pytest.mark.slow(ci=4)
+@pytest.mark.slow
 @pytest.mark.parametrize(("zone", "change"), CHANGES)
 @settings(max_examples=12, deadline=None)
 @given(
@@ -90,7 +90,7 @@ def test_windows_follow_the_clock(zone, change, size, offset, more):
     ]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(("midnight", "hours"), [("2024-03-29T23", 23), ("2024-10-25T22", 25)])
 @pytest.mark.parametrize(
     ("make", "type_", "options"),
@@ -118,7 +118,7 @@ def hops(readings, size, hop, offset):
     return dict([readings[bisect_left(shown, w + n)][0] for n in (0, size)] for w in walls)
 
 
-@pytest.mark.slow(sample=60, ci=13)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "hop", "offset"),
     [(3 * DAY, DAY, 0), (DAY, HOUR, 0), (2 * HOUR, 900, 0), (HOUR, 2400, 0), (DAY, 5 * HOUR, 9000)],
@@ -152,6 +152,7 @@ def test_hopping_windows_follow_the_clock(zone, change, size, hop, offset):
         assert found == sorted(found, key=lambda each: each[0])  # for a window below
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize(
     ("months", "zone", "days"),
     [(1, "Europe/Berlin", 0), (1, None, 14), (3, "America/Asuncion", 0), (12, None, -275)],

@@ -40,7 +40,7 @@ def near(name, value):
     return pytest.approx(value, rel=error, nan_ok=True) if isinstance(value, float) else value
 
 
-@pytest.mark.slow(sample=10, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("type_", "common", "rare", "own"),
     [
@@ -76,6 +76,7 @@ def test_a_long_range_has_the_results_of_its_values_alone(monkeypatch, type_, co
         assert {n: vars(one)[n] for n in names} == {n: near(n, vars(other)[n]) for n in names}
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("size", [3, 50])
 def test_range_bounds_are_those_of_sql(size):
     random = Random(size)
@@ -130,7 +131,7 @@ def peak(work):
         tracemalloc.stop()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [ab.Json, make_dataclass("Row", [("at", int), ("v", float)])])
 def test_an_event_does_not_go_through_its_window(cls):
     rows = events([n / 2 if n % 2 else n for n in range(4100)], dict if cls is ab.Json else cls)

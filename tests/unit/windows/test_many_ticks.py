@@ -17,7 +17,7 @@ def appended(values, value):
     return values
 
 
-@pytest.mark.slow(sample=12, ci=5)
+@pytest.mark.slow
 @pytest.mark.parametrize("more", [{}, {"fold": w.Fold(list, appended, field="v")}, {"max_open": 3}])
 @pytest.mark.parametrize(
     "window", [w.Session(5), w.Global(), w.Tumbling(31), w.Hopping(25, 10)], ids=repr

@@ -132,7 +132,7 @@ def by_line(window=WINDOWS[0], **aggregates):
     return Run(Aggregate(window, key="line", time="at", **aggregates), Reading)
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("window", WINDOWS)
 def test_a_checkpoint_costs_by_the_windows_that_changed(window):
     run, store = by_line(window, n=Count(), total=Sum("level")), BlockStore(16_384)

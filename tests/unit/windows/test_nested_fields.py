@@ -80,7 +80,7 @@ def contents(filter, rows, type):
     return found.contents
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [4, 600])  # as objects, and as columns
 @pytest.mark.parametrize("type", TYPES)
 def test_a_window_reads_paths(type, count):
@@ -101,7 +101,7 @@ def test_a_window_reads_paths(type, count):
     ]
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [4, 200])
 @pytest.mark.parametrize("type", TYPES)
 def test_a_pattern_keeps_nested_keys_apart(type, count):
@@ -134,7 +134,7 @@ def test_a_keyed_filter_reads_paths(type, is_shared):
     assert contents(Counting, orders(type, 5), type) == [[0, 3], [1, 2]]
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("repeats", [1, 300])
 def test_what_is_in_none_is_none(repeats):
     rows = [Order(user, Pay(0, 1)) for user in (None, User(0, Tier.GOLD), User(0))] * repeats
@@ -177,7 +177,7 @@ def test_a_path_that_the_type_lacks_is_refused():
         run_filter(Aggregate(Tumbling(9), key="user"), [], Order)
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("type", [ab.Json, object, Loose])
 @pytest.mark.parametrize(
     "filter",
@@ -192,7 +192,7 @@ def test_a_field_that_no_event_has_is_reported_once(filter, type):
     assert error.error.startswith("UnknownField") and "'user.idd'" in error.error
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_stream_need_not_end_for_the_report():
     keyed = Aggregate(Tumbling(9), key="usr", time="pay.at")
     assert len(run_filter(keyed, orders(ab.Json, 11), ab.Json, end=False).errors) == 1

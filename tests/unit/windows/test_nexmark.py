@@ -12,7 +12,7 @@ def folder(tmp_path_factory):
     return path
 
 
-@pytest.mark.slow(sample=6, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("query", QUERIES)
 def test_the_final_results_are_those_of_duckdb(query, folder, tmp_path):
     in_activebroker.run(query, folder, tmp_path, (batches := []).append)

@@ -41,7 +41,7 @@ def test_the_next_supplier_is_in_time(window, options, first, later, second):
     assert results(window, runs, True, **options) == undivided and not undivided[1]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 def test_suppliers_that_stay_within_the_lateness_lose_nothing(seed):
     draw, runs, now = random.Random(seed), [], 0

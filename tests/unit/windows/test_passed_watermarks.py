@@ -27,6 +27,8 @@ from activebroker.windows import (
     Tumbling,
 )
 
+pytestmark = pytest.mark.fast
+
 WAIT = 30
 EPOCH = datetime(2026, 1, 1)
 GROUPS = {"at": ["atlanta", "dallas"]}
@@ -96,7 +98,7 @@ def test_a_window_closes_with_the_window_above_it(fabric, type, make):
     assert [each() for each in below] == [[2], [2]]
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "time", "rows"),
     [
@@ -129,7 +131,7 @@ def test_every_step_passes_its_watermark_on(fabric, steps, time, rows):
     assert results() == [rows]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_key_groups_partial_windows_and_readers_of_a_log_take_it(fabric, tmp_path):
     fares = fabric.channel("fares", Fare)
     totals = fares.derive(counts())

@@ -77,7 +77,7 @@ def expected(events):
         }
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("cls", [Sale, ab.Json, object])
 def test_cuts_and_recoveries_make_no_difference(cls, seed):
@@ -120,7 +120,7 @@ def test_mistakes_are_refused():
             Aggregate(window, n=Count(), **options)
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["a", ["a", "b"]], ids=["one", "groups"])
 def test_results_come_beside_a_quiet_supplier_and_through_changes(at):
     def counts(**more):
@@ -148,7 +148,7 @@ def test_results_come_beside_a_quiet_supplier_and_through_changes(at):
             assert not list(results) and not list(made.errors)
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["a", ["a", "b"]], ids=["one", "groups"])
 def test_early_totals_on_the_clock_need_no_further_event(at):
     with ab.Fabric(brokers=["a", "b"]) as fabric:

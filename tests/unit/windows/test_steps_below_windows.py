@@ -35,7 +35,7 @@ def renamed(channel):
     return channel.map(lambda w: {"page": w.page, "t": w.start, "n": w.n, "done": w.final})
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("window", "time"),
     [(Tumbling(100), "start"), (Hopping(100, 25), "start"), (Session(10), "end")],
@@ -45,7 +45,7 @@ def test_a_join_pairs_only_final_results(window, time):
     assert joined(window, time, emit_every=5) == joined(window, time) != []
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_join_finds_final_results_through_a_map():
     assert joined(Tumbling(100), "t", renamed, emit_every=5) == joined(Tumbling(100), "start")
 
@@ -69,7 +69,7 @@ def window(size, **aggregates):
     return Aggregate(Tumbling(size), key="page", time="at", **aggregates)
 
 
-@pytest.mark.slow(ci=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [ab.Json, Hit])
 @pytest.mark.parametrize(
     ("for_table", "for_map"),

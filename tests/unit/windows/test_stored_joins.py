@@ -128,7 +128,7 @@ class Model:
         self.waiting = [each for each in self.waiting if each["until"] >= watermark]
 
 
-@pytest.mark.slow(sample=10, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(120))
 def test_a_join_equals_its_model_through_checkpoints_upgrades_and_resets(seed, monkeypatch):
     random = Random(seed)
@@ -201,6 +201,7 @@ def upgrade(run, cls):
         run.move()
 
 
+@pytest.mark.fast
 def test_a_recovery_and_an_upgrade_decode_no_stored_event(monkeypatch):
     run, store = stored_join(), BlockStore(2000, [Step])
     with monkeypatch.context() as patch:

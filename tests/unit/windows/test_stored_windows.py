@@ -117,7 +117,7 @@ def write():
         file.write(msgspec.msgpack.encode(stored))
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["tumbling", "hopping", "session", "partial", "final", "join"])
 def test_a_state_in_blocks_continues(name):
     (resumed, store, rest), wanted = upgraded(name), upgraded(name)[0]

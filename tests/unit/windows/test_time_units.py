@@ -41,7 +41,7 @@ def keyed(unit, is_shared=False, **attributes):
     return Visits
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("type", [Tick, ab.Json])
 @pytest.mark.parametrize("unit", UNITS)
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_keyed_filters(unit, is_shared, type):
     assert (found.contents, [each.seq for each in found.errors]) == ([1, 2, 3, 1], [3])
 
 
-@pytest.mark.slow(sample=9, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 100])
 @pytest.mark.parametrize("type", [Tick, ab.Json])
 @pytest.mark.parametrize(
@@ -192,7 +192,7 @@ def test_lengths_in_the_unit_of_the_field_and_uptimes_are_not_refused(kind, leng
     assert (len(found.contents), found.errors) == (len(times), [])
 
 
-@pytest.mark.slow(sample=3, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", filters_in("s"))
 @pytest.mark.parametrize("at", ["a", ["a", "b"]])
 def test_a_guessed_unit_stops_a_filter_in_a_fabric(kind, at):
@@ -208,7 +208,7 @@ def test_a_guessed_unit_stops_a_filter_in_a_fabric(kind, at):
             assert len(list(results)) == 6
 
 
-@pytest.mark.slow(sample=1, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["keyed", "shared"])
 def test_a_guessed_unit_stops_a_set_of_rules(kind):
     with ab.Fabric() as fabric:

@@ -24,7 +24,7 @@ class Bid:
     day: date
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("least", [False, True])
 @pytest.mark.parametrize("by", ["cents", "name"])
 @pytest.mark.parametrize("cls", [Bid, Json])
@@ -97,6 +97,7 @@ def best_of(events, lot):
     return sorted((e for *_, e in events if e.lot == lot), key=lambda e: -e.price)[:3]
 
 
+@pytest.mark.fast
 @pytest.mark.parametrize("cache", [5000, 1 << 30])
 def test_many_winners_pass_a_checkpoint_and_reach_the_results_without_objects(cache, monkeypatch):
     run, store = Run(best_offers(), Offer, cache, 300), BlockStore(300, [Offer, Size])
@@ -115,7 +116,7 @@ def test_many_winners_pass_a_checkpoint_and_reach_the_results_without_objects(ca
     }
 
 
-@pytest.mark.slow(sample=4, ci=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_lists_may_have_packed_events_beside_objects(seed):
     random, options = Random(seed), {"emit_every": 4} if seed % 2 else {}

@@ -23,6 +23,8 @@ from activebroker.windows import (
     Tumbling,
 )
 
+pytestmark = pytest.mark.fast
+
 
 @dataclass(frozen=True)
 class Named:

@@ -80,7 +80,7 @@ def same(one, other):
     return repr(one) == repr(other)
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "values", "wanted"),
     [
@@ -124,7 +124,7 @@ def test_aggregates_of_each_kind_of_value(annotation, values, wanted):
         assert not found.lost and not found.reports
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 60])  # in a dict, and by Arrow
 @pytest.mark.parametrize(
     ("annotation", "values", "keys"),
@@ -276,7 +276,7 @@ def of_two(operator):
     return Run(operator, {"l": Payment, "r": Payment})
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("operator", OPERATORS)
 def test_state_is_flat_on_a_stream_ten_times_as_long(operator):
     found, sizes = of_two(operator), []

@@ -72,10 +72,8 @@ HARMLESS = [
 
 
 @pytest.fixture
-def denied(tmp_path_factory, request):
-    if (why := confinement.unavailable()) and not (
-        request.config.getoption("ci") or os.environ.get("CI")
-    ):
+def denied(tmp_path_factory):
+    if (why := confinement.unavailable()) and not os.environ.get("CI"):
         pytest.skip(why)
     folder, models, out = (tmp_path_factory.mktemp(each).resolve() for each in "fmo")
     (folder / "key").write_text("secret")
@@ -108,13 +106,13 @@ def test_a_free_process_can_do_all_this(denied):
     assert denied(None, SECRETS + READS + WRITES + CONNECTS) == []
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_without_a_grant_it_only_computes(denied):
     forbidden = SECRETS + READS + WRITES + CONNECTS
     assert denied(lambda _: {}, forbidden + HARMLESS) == forbidden
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_grant_allows_no_more_than_it_names(denied):
     def needs(names):
         return {"read": [names["models"]], "write": [names["out"]], "network": True}
@@ -128,7 +126,7 @@ def test_one_file_can_be_granted(denied):
     assert denied(lambda names: {"read": [names["models"] / "model"]}, READS) == READS[1:]
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_no_process_is_half_confined(denied):
     start = "threading.Thread(target=threading.Event().wait, daemon=True).start()"
     with pytest.raises(AssertionError, match="other threads would stay free"):

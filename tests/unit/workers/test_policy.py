@@ -17,6 +17,8 @@ from activebroker.shipping.packer import pack
 from activebroker.workers.policy import Policy
 from activebroker.workers.policy_file import check_limits, take_limits
 
+pytestmark = pytest.mark.fast
+
 KEY, FILE = b"key", Path("/etc/activebroker/broker.toml")
 
 

@@ -49,6 +49,7 @@ from activebroker.workers.pool import CORES, Pool
 from activebroker.workers.process import _ending
 
 pytestmark = [
+    pytest.mark.fast,
     pytest.mark.skipif(sys.platform != "linux", reason="workers are for Linux"),
     pytest.mark.xdist_group("worker processes"),  # they share the templates
 ]
@@ -122,7 +123,7 @@ class Large(ab.FIFOFilter):
         self.forward(Tick(sum(n for n, _ in self.seen.values())))
 
 
-@pytest.mark.slow(sample=7, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("filter", [Sum, Keyed, Timed, SharedSum, Large])
 @pytest.mark.parametrize("author", ["", pytest.param("alice", marks=confined)])
 def test_only_the_deadly_events_are_lost(bench, filter, author):
@@ -196,7 +197,7 @@ class Untyped(ab.FIFOFilter):
         self.forward(Tick(event.content.n + len(os.sep)))
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_an_event_that_kills_when_it_is_decoded(bench):
     stage = bench.load(Untyped, ANY)
     assert stage.run(1, Exits(), 2) == [2, 3] and stage.lost == [(1, "FilterCrashed")]
@@ -469,7 +470,7 @@ def tell_to_copy(folder, pid):
     assert (folder / "copy").read_text() == "all of it"
 
 
-@pytest.mark.slow(sample=5, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["thread", "daemon", "executor", "process", "atexit"])
 def test_work_that_a_filter_has_handed_over_is_finished_after_its_end(bench, tmp_path, how):
     os.mkfifo(tmp_path / "pipe")
@@ -516,7 +517,7 @@ def test_no_process_for_exact_filters_own_ones_and_threads():
         bench.workers.close()
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_template_that_was_started_ahead_forks_the_first_worker():
     pool, before = Pool(1000), psutil.Process().children()
     try:
@@ -532,7 +533,7 @@ def test_a_template_that_was_started_ahead_forks_the_first_worker():
     assert not template.is_running() and psutil.Process().children() == before
 
 
-@pytest.mark.slow(ci=True)
+@pytest.mark.slow
 def test_a_template_that_is_killed_is_replaced(bench):
     stage = bench.load(Sum)
     stage.run(1)
@@ -706,7 +707,7 @@ async def awaits(tick):
     return True
 
 
-@pytest.mark.slow(sample=2, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("author", ["", pytest.param("alice", marks=confined)])
 def test_of_concurrent_calls_only_the_deadly_one_is_lost(bench, author):
     stage = bench.load(awaits, author=author)
@@ -720,7 +721,7 @@ def test_event_seconds_limit_what_blocks_and_not_what_is_awaited(bench):
     assert stage.lost == [(1, "LimitExceeded")]
 
 
-@pytest.mark.slow(sample=4, ci=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["node stops", "stage is removed"])
 @pytest.mark.parametrize("owner", ["here", "there"], ids=["thread", "worker"])
 def test_queued_work_has_its_blocks_although_the_stage_ends(owner, end, caplog):
