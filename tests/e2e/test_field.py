@@ -6,8 +6,7 @@ party is killed (SIGKILL) or frozen (SIGSTOP, and SIGCONT later) and the filter 
 survivor must then keep the contract, and so must all that goes on afterwards. The party
 "registrar" is the broker that leads the directory, whichever that is.
 
-Each test run plays three cells. The whole table, ten rounds a cell, is played by
-`pytest tests/e2e/test_field.py -n 0 -s --rounds 10`.
+`pytest tests/e2e/test_field.py -n 0 -s --rounds 10` plays ten rounds of each cell.
 """
 
 import contextlib
@@ -15,17 +14,13 @@ import itertools
 import os
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import field_for_tests as f
 import pytest
 from brokers_for_tests import leader
-from rich.console import Console
-from rich.table import Table
 
 from activebroker.core.errors import ActiveBrokerError
 from ray_deploy import Placement, RayFabric
@@ -34,13 +29,12 @@ pytestmark = [pytest.mark.ray, pytest.mark.usefixtures("nothing_left")]
 
 PARTIES = ("supplier", "consumer", "origin", "destination", "first broker", "registrar")
 PHASES = ("preparing", "awaiting end markers", "capturing", "restoring", "completed")
-FAULTS = {"kill": ("kill",), "freeze": ("short freeze", "long freeze")}  # in turns
+FAULTS = ("kill",), ("short freeze", "long freeze")  # in turns
 ALWAYS = (
     ("origin", "capturing", "kill"),
     ("supplier", "preparing", "kill"),
     ("destination", "restoring", "long freeze"),
 )
-AT_ONCE = 5  # fabrics, while a whole table is played
 SHORT = 1.0  # seconds of a freeze that all survive
 OVERDUE = 3.0  # seconds that a move gives a phase
 
@@ -272,42 +266,14 @@ def test_survivors_keep_the_contract(ray_cluster: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(7200)  # ten rounds take an hour on a machine that does nothing else
+@pytest.mark.timeout(1200)  # for ten rounds
+@pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("party", PARTIES)
 def test_the_whole_table(
-    ray_cluster: Any, tmp_path: Path, pytestconfig: pytest.Config, party: str
+    ray_cluster: Any, tmp_path: Path, pytestconfig: pytest.Config, party: str, phase: str
 ) -> None:
     rounds = pytestconfig.getoption("rounds") or 1
-    cells = list(itertools.product([party], PHASES, FAULTS))
-    outcomes: dict[tuple[str, ...], Counter[str]] = {cell: Counter() for cell in cells}
-    broken: list[str] = []
-
-    def play(phase: str) -> None:
-        """All rounds of a party in a phase, in one fabric for as long as it lives."""
-        with contextlib.ExitStack() as stack:
-            field: Field | None = None
-            for fault in FAULTS:
-                for number, how in zip(range(rounds), itertools.cycle(FAULTS[fault]), strict=False):
-                    try:
-                        if field is None:
-                            field = Field(tmp_path / f"{party} {phase} {how} {number}")
-                            stack.callback(field.close)
-                        outcome = field.play(party, phase, how)
-                    except (AssertionError, ActiveBrokerError) as failure:
-                        outcome = "VIOLATED"
-                        broken.append(f"{party}, {phase}, {how}: {failure!r}")
-                        print(broken[-1], flush=True)
-                    outcomes[party, phase, fault][outcome] += 1
-                    print(f"{party}, {phase}, {how}: {outcome}", flush=True)
-                    if outcome == "VIOLATED":
-                        stack.close()
-                        field = None
-
-    with ThreadPoolExecutor(AT_ONCE) as pool:
-        list(pool.map(play, PHASES))
-    table = Table("party", "phase", "fault", "rounds", "outcomes")
-    for cell, counted in outcomes.items():
-        told = ", ".join(f"{count} {outcome}" for outcome, count in sorted(counted.items()))
-        table.add_row(*cell, str(counted.total()), told)
-    Console(width=120).print(table)
-    assert not broken, "\n".join(broken)
+    with contextlib.closing(Field(tmp_path)) as field:
+        for faults in FAULTS:
+            for fault in itertools.islice(itertools.cycle(faults), rounds):
+                print(f"{party}, {phase}, {fault}: {field.play(party, phase, fault)}", flush=True)

@@ -158,4 +158,5 @@ def test_every_order_of_joining_and_deriving_works(
         for kind, made in MADE.items():
             expected = {f"{members[each].name} on {channel}": made for each in suppliers}
             assert came[kind] == expected, (order, kind)
-        assert at == {"exact": "supplier", "counted": "consumer", "packed": "consumer"}, order
+        shared = "hub" if analyst == "six 3.14" else "consumer"  # which has the same Python
+        assert at == {"exact": "supplier", "counted": shared, "packed": shared}, order

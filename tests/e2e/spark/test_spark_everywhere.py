@@ -154,12 +154,17 @@ def check(
     assert [name for name in found if sorted(found[name], key=str) != expected[name]] == []
 
 
+def input_of(each: Tricky, frame: Any) -> Any:
+    """A filter that forwards a row twice makes new rows, whose columns must all be fields."""
+    return frame.drop("a map", "span") if each.name in NO_CONDITION - MAY_REMEMBER else frame
+
+
 def test_on_a_dataframe(suite: list[Tricky], expected: Found, spark: Any, stored: str) -> None:
     frame = spark.table(stored)
 
     def filtered(each: Tricky) -> Any:
         order = "number" if each.name in REMEMBER else ()
-        return apply(frame, each.filter, order_by=order, on_error="skip")
+        return apply(input_of(each, frame), each.filter, order_by=order, on_error="skip")
 
     check(suite, expected, set(), filtered)
 
@@ -194,6 +199,6 @@ def test_in_a_streaming_query(
         suite,
         expected,
         MAY_REMEMBER,
-        lambda each: apply(frame, each.filter, on_error="skip"),
+        lambda each: apply(input_of(each, frame), each.filter, on_error="skip"),
         collect,
     )
