@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from threading import Event
 from typing import TYPE_CHECKING, assert_never
 from weakref import WeakValueDictionary
 
@@ -44,19 +45,22 @@ if TYPE_CHECKING:
     from activebroker.storage import DataDirectory
 
 log = logging.getLogger(__name__)
-_finite: list[None] = []  # one for each open `finite_input`
+_finite: list[Event] = []  # one for each open `finite_input`
 
 
 @contextmanager
-def finite_input() -> Iterator[None]:
+def finite_input() -> Iterator[Event]:
     """Declare that all input of this process ends, and that its channels will then be closed.
 
     Filters in event time take their events sorted, at that end, so none is late. This holds for one
     run only. As an option, it would be stored with the filters.
+
+    Set the yielded event once the filters have all their input, to let them take it before they are
+    closed: a filter that is being closed does not survive a kill.
     """
-    _finite.append(None)
+    _finite.append(Event())
     try:
-        yield
+        yield _finite[-1]
     finally:
         _finite.pop()
 
@@ -125,6 +129,7 @@ class EffectDispatcher:
                 self.stages.compare_versions(stage.id, stage.envelope, self._driver.tell)
             case effects.RunStage() if effect.facts is not None:
                 facts = structs.replace(effect.facts, clock=time.time(), is_finite=bool(_finite))
+                facts = structs.replace(facts, has_all=any(each.is_set() for each in _finite))
                 self.stages.do(structs.replace(effect, facts=facts))
             case effects.RunStage():
                 self.stages.do(effect, chain_after(node.plane.stages, effect.stage))

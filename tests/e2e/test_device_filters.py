@@ -109,6 +109,8 @@ class Site:
         self.readings: Any = self.fabric.channel("readings", Reading)
 
     def logged(self, code: Any, name: str, parent: Any = None, **options: Any) -> Any:
+        if isinstance(code, type) and not code.shared:  # a state goes to devices only on request
+            options.setdefault("at", "supplier")
         channel = (parent or self.readings).derive(code, name=name, keep=True, **options)
         channel.log(self.folder / f"log-{random.random()}", at="hub")
         return channel
@@ -197,7 +199,7 @@ def test_every_kind_of_filter_survives_kills_of_both_sides(site: Site) -> None:
     failing = site.logged(lambda r: 1 // (r.n % 100) > 0, "failing")
     window = Aggregate(Tumbling(70), time="n", partial=True, total=Sum("n"))
     windows = site.logged(window, "windows", at="hub")
-    live = site.readings.derive(Sums).subscribe(timeout=PATIENCE)
+    live = site.readings.derive(Sums, at="supplier").subscribe(timeout=PATIENCE)
     device = Device(site, "a", "b")
     device.send(100)
     for upto in (200, 300, 400):

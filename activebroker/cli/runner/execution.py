@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from threading import Event
 
 import msgspec
 from msgspec import UNSET
@@ -74,7 +75,10 @@ class Execution:
         reporter: Reporter,
         interruption: Interruption,
         output: Sink | None = None,
+        has_all: Event | None = None,
     ) -> None:
+        """`has_all` is the event of `finite_input`, if the filter sorts its input."""
+        self._has_all = has_all
         self._job, self._inputs, self._chain, self._saved = job, inputs, chain, saved
         self._fabric, self._reporter, self._interruption = fabric, reporter, interruption
         self._waiting, self._readings = deque(inputs), list[_RunningSource]()
@@ -117,6 +121,8 @@ class Execution:
             )
         try:
             error = self._read()
+            if not (error or self._is_interrupted):
+                self._work_off_sorted()
             if error or self._interruption.code:
                 self._pause()
             if self._job.data is None or not (error or self._is_interrupted):
@@ -212,6 +218,15 @@ class Execution:
         self._readings.append(_RunningSource(input, handle, handle.status()))
         return None
 
+    def _work_off_sorted(self) -> None:
+        """Let the filter take its sorted input while a later run could still continue with it."""
+        if self._has_all is not None and self._job.data is not None and self._job.is_aligned:
+            self._has_all.set()
+            while self._has_waiting() and not (self._has_stopped or self._is_interrupted):
+                time.sleep(TICK)
+                self._look()
+            self._has_all.clear()  # so that an interrupted run ends soon
+
     def _finish(self) -> None:
         """Complete the output."""
         self._interruption.wait_for_the_end()
@@ -242,8 +257,12 @@ class Execution:
                 self._look()
 
     def _has_waiting(self) -> bool:
-        nodes = self._fabric.status()["nodes"].values()
-        return any(stage["waiting_events"] for node in nodes for stage in node["stages"])
+        """Whether events wait in the filter. One that has resumed counts them in its first run."""
+        stages = (e for node in self._fabric.status()["nodes"].values() for e in node["stages"])
+        return any(
+            e["waiting_events"] or (e["channel"] == FILTER and not e["busy_seconds"])
+            for e in stages
+        )
 
     def _pause(self) -> None:
         """Read no more, and commit what is on its way."""

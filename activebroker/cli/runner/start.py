@@ -107,8 +107,8 @@ def _run(
             )
         elif job.on_spark:
             reporter.inform("Spark starts with the first events. That takes a while.")
-        if (job.data is None or job.final) and all(_ends(each.url) for each in inputs):
-            stack.enter_context(finite_input())
+        sorts = (job.data is None or job.final) and all(_ends(each.url) for each in inputs)
+        has_all = stack.enter_context(finite_input()) if sorts else None
         chain = job.channels(fabric, type, saved, reporter)
         layout = LayoutCheck(job.filters, job.pipelines, reporter.warn)
         fields = FieldCheck(job, type, saved)
@@ -128,7 +128,7 @@ def _run(
         if output is not None:
             output.as_json = saved.shape is not None or chain[-1].type.untyped
         execution = Execution(
-            job, fabric, inputs, chain, saved, stdout, reporter, interruption, output
+            job, fabric, inputs, chain, saved, stdout, reporter, interruption, output, has_all
         )
         stack.callback(execution.complete)
         stack.callback(fabric.close)

@@ -43,6 +43,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     clock: float | None = None  # seconds since 1970; the process adds it, as a node reads no clock
     paused_at: float | None = None  # in place of `clock`, if the input pauses after this work
     is_finite: bool = False  # the process will close all channels; it adds this too
+    has_all: bool = False  # and it adds that no more of that finite input will come
     above: Watermarks = ()  # of the steps above, if there is news; they hold after the work's items
     disorder: tuple[Disorder, ...] = ()  # that those steps cause
 

@@ -50,6 +50,7 @@ from activebroker.state.format import untagged
 
 FORMAT = 2  # once events have had `verdicts`, which readers of format 1 would ignore
 MAGIC = b"\xabALI"
+LOOK_FOR_END = 0.2  # seconds between runs without input, while events wait for its end
 Select = Callable[[Envelope, Batch], "Ints | None"]  # the rows that a filter wants; None: all
 
 
@@ -160,7 +161,7 @@ class AlignedRunner(FilterRunner):
             for lane in self._lanes.values():
                 self._allow(lane.aligner)
         self._now, self._is_finite = facts.paused_at or facts.clock, facts.is_finite
-        for lane in self._lanes.values():
+        for lane in (lanes := self._lanes.values()):
             self._brief(lane.aligner)
         if self._shared:
             self._set_clock(self._lane(SHARED), facts)
@@ -170,6 +171,9 @@ class AlignedRunner(FilterRunner):
             if not self._shared:
                 self._note_stream(name, stream, facts)
             self._admit(item, name, stream, result)
+        # A recovered filter need not wait for suppliers that have ended, unless it must admit some.
+        if facts.has_all and (facts.decides or not any(e.aligner.parked for e in lanes)):
+            facts = msgspec.structs.replace(facts, closing=True)
         if facts.above:
             self._follow(facts.above)
         cuts = context.cuts
@@ -538,6 +542,8 @@ class AlignedRunner(FilterRunner):
         all_idle = heard is not None and all(each.aligner.silent(heard)[1] for each in lanes)
         patiences = [p for each in pending if (p := self._patience(each, all_idle)) is not None]
         reviews = [lane.aligner.confirms_in for lane in lanes]
+        reviews = reviews if facts.decides else []
+        reviews += [LOOK_FOR_END for e in lanes if e.aligner.awaits_end and e.aligner.waiting]
         standing = Standing(
             waiting=sum(lane.aligner.waiting for lane in lanes),
             idle_timeout=timing.watermark.idle_timeout,
@@ -550,7 +556,7 @@ class AlignedRunner(FilterRunner):
             held=self._held(),
             silent=tuple(self._silent),
             unwanted=self._take_unwanted(),
-            review_in=min(filter(None, reviews), default=None) if facts.decides else None,
+            review_in=min(filter(None, reviews), default=None),
         )
         if not self._shared:
             return msgspec.structs.replace(standing, output=tuple(self._lane_watermarks()))

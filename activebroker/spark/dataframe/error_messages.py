@@ -21,8 +21,9 @@ from predicate_extract import Const, Predicate, Term
 
 _ROWS = 400
 _MOST = 16  # kinds of rows, by which of their fields are null
+# Two of each sign, so that an error which quotes its value is seen to vary.
 _ORDINARY: tuple[Any, ...] = (
-    *(0, 1, -1, 2, 0.5, -0.5, float("nan"), float("inf"), Decimal(0), Decimal("1.5")),
+    *(0, 1, -1, 2, -2, 0.5, -0.5, float("nan"), float("inf"), Decimal(0), Decimal("1.5")),
     *("", "a", "1", b"", b"a", False, True),
     *(date(2020, 1, 1), date(9999, 12, 30), datetime(2020, 1, 1), datetime(9999, 12, 30)),
 )

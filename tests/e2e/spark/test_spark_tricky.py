@@ -117,12 +117,14 @@ def test_a_row_on_which_python_raises_fails_the_job_with_its_words(
     for each in cases:
         for number, error in each.expected.raised.items():
             name = type(error).__name__
-            text = name if isinstance(error, KeyError) else f"{name}: {error}"
+            has_value = isinstance(error, KeyError) or ", got " in str(error)
+            text = f"{name} on the row" if has_value else f"{name}: {error}"
             told.setdefault(text, (each, number))
     assert len(told) > 5
     for words, (each, number) in told.items():
         frame = apply(parquet.filter(parquet.number == number), each.tricky.filter)
         with pytest.raises((SparkRuntimeException, PythonException)) as raised:
             frame.collect()
-        assert words in str(raised.value), each.tricky.name
+        said = words.removesuffix(" on the row") if each.runs_python else words
+        assert said in str(raised.value), each.tricky.name
         assert each.runs_python or 'on the row {"' in str(raised.value)
