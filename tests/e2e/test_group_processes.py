@@ -176,8 +176,8 @@ def test_a_group_continues_without_a_data_directory(scene, tmp_path, killed):
             till.flush(acknowledged=True)
         until(lambda: books(fabric)["lag"] == 0, "all is committed again")
         assert scene.taken() == {n: Payment(n % 10, n) for n in range(200)}
-        lines = [line for member in (0, 1) for line in scene.notes(member) if line != "committed"]
-        assert len(lines) == len(set(lines))
+        lines = [line for member in (0, 1) for line in scene.notes(member) if " " in line]
+        assert len(lines) == len(set(lines))  # of events; a commit may be refused meanwhile
 
 
 @pytest.mark.parametrize("names", [["atlanta"], ["atlanta", "dallas", "houston"]], ids=len)
