@@ -92,7 +92,7 @@ class Summary(ab.FIFOFilter):
 
 
 class SummaryByKey(ab.KeyedFilter):
-    key = "name"
+    key, shared = "name", False  # so it ends with its supplier
     count = 0
 
     def enqueue(self, event):
