@@ -40,6 +40,7 @@ from activebroker.simulation.actors.upgrades import Upgrades
 from activebroker.simulation.checks import delivery
 from activebroker.simulation.checks.acknowledgements import Acknowledgements
 from activebroker.simulation.checks.allowance import Allowance
+from activebroker.simulation.checks.flush_times import FlushTimes
 from activebroker.simulation.checks.reported_losses import losses
 from activebroker.simulation.checks.starvation import Starvation
 from activebroker.simulation.durable.allowance import DurableAllowance
@@ -201,7 +202,7 @@ def _play(world: World, scenario: Scenario) -> None:
     committed = Committed(users)
     acknowledgements = Acknowledgements(users)
     batches = NumberedBatches(users, acknowledgements)
-    starvation = Starvation(users)
+    starvation, flushes = Starvation(users), FlushTimes(users, acknowledgements)
     groups = Groups(users)
     failing = dead_letters.Letters(users)
     timed = event_time.Timed(users)
@@ -224,6 +225,7 @@ def _play(world: World, scenario: Scenario) -> None:
         do = failing.do if step.do in dead_letters.STEPS else do
         do = timed.do if step.do in event_time.STEPS else do
         do = batches.do if step.do == "publish once" else do
+        do = flushes.do if step.do == "flush" else do
         do = upgrades.do if step.do == "upgrade" else do
         world.soon(step.at, partial(groups.do if step.do in groups.STEPS else do, step))
     faults.plan(scenario.faults)
@@ -232,6 +234,7 @@ def _play(world: World, scenario: Scenario) -> None:
     timed.unblock()
     _calm(world, users)
     world.violations += starvation.checked() if options.cost and not scenario.faults else ()
+    world.violations += () if scenario.faults else flushes.checked()
     timed.finish(partial(_calm, world, users))
     if options.lease:
         world.run_for(DEEPEST * (options.lease + 1.0) + LONGEST_WAIT)

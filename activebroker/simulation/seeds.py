@@ -25,10 +25,11 @@ A seed below a billion draws a job. From there on, each billion aims at one mech
               rejoining, deadly filters
     29        short-lived suppliers whose streams are forgotten at once, amid the faults of other
               kinds
+    30        pipelines of 10 to 14 steps under a steady trickle, with a bound on each flush
 
-Every third aimed seed lowers the thresholds of shared streams. Some seeds of the ranges 23, 24, 26
-and 27 have data directories. Jobs with a range's features do not replace that range: they miss many
-of the bugs that are planted for it.
+Every third aimed seed lowers the thresholds of shared streams. Some seeds of the ranges 23, 24, 26,
+27 and 30 have data directories. Jobs with a range's features do not replace that range: they miss
+many of the bugs that are planted for it.
 """
 
 from collections.abc import Collection

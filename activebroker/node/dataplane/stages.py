@@ -215,7 +215,7 @@ class Stages:
         uses a spool."""
         if (stage := self._plane.stages.get(stage_id)) is not None:
             if stage.checkpoint_stored(floor, number) and not stage.spec.spooled:
-                self.holds.stored(stage_id)
+                self.holds.stored(stage)
             self._plane.touch(stage_id)
 
     def take_over(self, stage: Stage, got: HandOver[Any], at_suppliers: bool) -> None:

@@ -56,9 +56,9 @@ class BlockHolds:
         elif self._may_send_unasked(stage, new):
             for name, block in new.items():
                 context.send(context.directory, Block(name), (pack(block),))
-            self._blocks.hold(("stage", id), snapshot.blocks)
-            self._hold_there(id, snapshot.blocks)
-            self.held[id], snapshot.unheld = frozenset(snapshot.blocks), 0
+            self._blocks.hold(("stage", id), needed := stage.progress.needed_blocks)
+            self._hold_there(id, needed)
+            self.held[id], snapshot.unheld = frozenset(needed), 0
         else:
             self.offer(stage)
 
@@ -79,13 +79,13 @@ class BlockHolds:
             self._hold_there(stage.spec.id, ())
 
     def offer(self, stage: Stage) -> None:
-        """Let the directory's node hold the blocks of a stage's checkpoint."""
-        id, snapshot = stage.spec.id, stage.progress.snapshot
-        if snapshot.blocks or id in self.held:
-            self._blocks.hold(("stage", id), snapshot.blocks)
-            self._holds += bool(snapshot.blocks)
-            snapshot.unheld = self._holds if snapshot.blocks else 0
-            self._hold_there(id, snapshot.blocks, snapshot.unheld)
+        """Let the directory's node hold the blocks of a stage's pending checkpoints."""
+        id, snapshot, needed = stage.spec.id, stage.progress.snapshot, stage.progress.needed_blocks
+        if needed or id in self.held:
+            self._blocks.hold(("stage", id), needed)
+            self._holds += bool(needed)
+            snapshot.unheld = self._holds if needed else 0
+            self._hold_there(id, needed, snapshot.unheld)
 
     def send(self, taken: CheckpointTaken) -> None:
         """Send a checkpoint to the directory. Large saved output goes beside it, as a block."""
@@ -108,9 +108,9 @@ class BlockHolds:
                 self._stop(stage, "saved")
             self._plane.touch(body.stage)
 
-    def stored(self, id: int) -> None:
+    def stored(self, stage: Stage) -> None:
         """Release this node's hold on the blocks of a checkpoint that the directory has stored."""
-        self._blocks.release(("stage", id))
+        self._blocks.hold(("stage", stage.spec.id), stage.progress.unstored_blocks)
 
     def forget(self, id: int) -> None:
         """Release the blocks, here and at the directory's node, of a stage that is gone or takes no

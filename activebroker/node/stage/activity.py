@@ -18,6 +18,7 @@ class StageTask(Enum):
     EVENTS = "events"  # take the next ones
     RUN = "run"  # the filter's code, for events or a hook
     CHECKPOINT = "checkpoint"
+    QUEUE = "queue"  # take a checkpoint while an earlier one is not stored
     BARRIER = "barrier"  # confirm that the filter has had certain events
     CHANGE = "change"  # give the filter other parameters or code
     CAPTURE = "capture"  # take the state for a move

@@ -53,7 +53,6 @@ from activebroker.shipping.envelopes.signed_envelope import Envelope, is_pass_th
 from derivation.protocol import Error
 from predicate_extract.algebra.projection import Projection
 
-IN_LINE = 16  # checkpoints of a relay that may wait after the one under way
 Spans = tuple[tuple[str, Offset], ...]
 
 
@@ -176,7 +175,7 @@ class StageOperator:
 class RelayOperator(StageOperator):
     """The operator of a relay, which passes on the events of one supplier."""
 
-    checkpoints = CheckpointTerms(in_line=IN_LINE)
+    checkpoints = CheckpointTerms(spacing=0)  # they are only offsets
     needs_loading = False
     ends_with_input = True
 
@@ -241,7 +240,7 @@ class SequencerOperator(StageOperator):
 class LogOperator(StageOperator):
     """The operator of a log's stage, whose work `LogProcessor` does."""
 
-    checkpoints = CheckpointTerms(may_trickle=False, stores_input=True)
+    checkpoints = CheckpointTerms(spacing=math.inf, may_trickle=False, stores_input=True)
 
     def passes(self, item: Item) -> bool:
         return False
@@ -375,7 +374,8 @@ class SinkOperator(RunnerOperator):
 
     has_code = False
     sizing = Sizing(has_fixed_time=True)
-    checkpoints = CheckpointTerms(is_costly=True, may_trickle=False)  # each makes results visible
+    # Each makes results visible.
+    checkpoints = CheckpointTerms(spacing=math.inf, is_costly=True, may_trickle=False)
 
     def __init__(self, spec: StageSpec, envelope: Envelope) -> None:
         super().__init__(spec, envelope)

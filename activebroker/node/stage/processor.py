@@ -27,7 +27,7 @@ from activebroker.node.stage.activity import StageTask
 from activebroker.node.stage.changes.filter_change import FilterChange, FilterChanger
 from activebroker.node.stage.changes.handover import Handover
 from activebroker.node.stage.changes.switch_marks import SwitchMarks
-from activebroker.node.stage.checkpoints.checkpointer import Checkpointer, CheckpointState
+from activebroker.node.stage.checkpoints.checkpointer import Checkpointer
 from activebroker.node.stage.checkpoints.epochs import across_epochs
 from activebroker.node.stage.checkpoints.output_commit import OutputCommit
 from activebroker.node.stage.checkpoints.shared_replica import SharedReplica
@@ -418,6 +418,8 @@ class Processor:
         # Subscribers have waited during a hand-over: one piece of work goes before a snapshot.
         resumes, self.handover.resumes = self.handover.resumes, False
         is_due = self.checkpointer.due and self.scheduler.allows(StageTask.CHECKPOINT)
+        if is_due and self.checkpointer.queue.pending:
+            is_due = self.scheduler.allows(StageTask.QUEUE)
         if is_due and not (resumes and self.inbox) and not self._ends_next():
             self._before_checkpoint()
             self.checkpointer.begin()
@@ -451,10 +453,10 @@ class Processor:
         return is_next and isinstance(self.inbox.items[0][1], StreamEnded)
 
     def _save(self, state: dict[str, State], change: int = 0) -> None:
-        held, checkpointer = self.replay.commit or self.replay.output, self.checkpointer
-        checkpointer.taken(state, change, None if held is None else held.to_save)
-        checkpointer.replayed, self.outbox.urgent = self.replay.outcome, True
-        checkpointer.updates = () if self.replica is None else tuple(self.replica.unconfirmed)
+        held, self.outbox.urgent = self.replay.commit or self.replay.output, True
+        updates = () if self.replica is None else tuple(self.replica.unconfirmed)
+        output = None if held is None else held.to_save
+        self.checkpointer.taken(state, change, output, updates, self.replay.outcome)
 
     def _take(self, beside: Collection[str]) -> Effect | None:
         """Forward the items that need no run, and return the next job: a run, a change of the
@@ -697,10 +699,9 @@ class Processor:
     def state_failed(self, failures: Sequence[Failure]) -> bool:
         """Record that the driver could not snapshot or restore the state. Returns whether a move
         has lost the state."""
-        checkpointer = self.checkpointer
         if not self.recovery.fails:  # else it was reported
             self.outbox.add([(each, None) for each in failures], 0, {}, {})
-        is_own = checkpointer.state is CheckpointState.TAKING or self.changer.is_under_way
+        is_own = self.checkpointer.is_taking or self.changer.is_under_way
         if is_own:
             self.recovery.failure = failures[0].error
         return not (is_own or self.spec.successor)

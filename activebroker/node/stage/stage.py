@@ -54,6 +54,10 @@ class CheckpointProgress(Protocol):
     def acknowledged(self) -> Offsets: ...
     @property
     def follows_letters(self) -> bool: ...
+    @property
+    def needed_blocks(self) -> tuple[str, ...]: ...
+    @property
+    def unstored_blocks(self) -> tuple[str, ...]: ...
     def state_bytes(self, sizes: Mapping[str, int]) -> int | None: ...
 
 
@@ -341,7 +345,7 @@ class Stage:
         checkpointer, out = self.processor.checkpointer, self.outlet.flows.get(flow)
         if out is None or (own := checkpointer.waiting_for(out.spec.subscriber, stored)) is None:
             return None
-        return UpstreamCheckpoint(self.spec.makes, self.spec.id, checkpointer.number, own)
+        return UpstreamCheckpoint(self.spec.makes, self.spec.id, own.number, own.checkpoint)
 
     def checkpoint_stored(self, floor: int, number: int = 0) -> bool:
         """Acknowledge the inputs that a stored checkpoint covers. Returns whether the stage was

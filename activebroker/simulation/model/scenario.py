@@ -34,6 +34,7 @@ MACHINES: dict[str, type[Enum]] = {
 Do = Literal[
     "open supplier",
     "publish",
+    "flush",
     "subscribe",
     "unsubscribe",
     "switch",
@@ -158,6 +159,7 @@ class Options:
     dying: float = 0.0  # that a worker process dies at a job; 0: filters run in threads
     cost: float = 0.0  # seconds that a filter which counts or groups takes for an event
     burst: int = 1  # times the events that a step publishes
+    channels: int = 6  # that users have at most
     shared_from: int = 0  # so many flows to one node share a stream; 0: as usual
     spools: tuple[str, ...] = ()  # the hosts that have one
     blocked: tuple[tuple[str, str], ...] = ()  # the first host cannot dial the second

@@ -35,6 +35,7 @@ from activebroker.simulation.model.scenario import (
 from activebroker.simulation.scenarios.backlogs import BACKLOGS, with_backlogs
 from activebroker.simulation.scenarios.chains import chained
 from activebroker.simulation.scenarios.crowds import BASES, CROWDS, crowded
+from activebroker.simulation.scenarios.deep_pipelines import DEEP, with_deep_pipeline
 from activebroker.simulation.scenarios.event_time import EVENT_TIME, with_event_time
 from activebroker.simulation.scenarios.invitations import MEMBERS, with_members
 from activebroker.simulation.scenarios.key_groups import KEY_GROUPS, with_key_groups
@@ -69,6 +70,8 @@ def vary(scenario: Scenario) -> Scenario:
         return crowded(rng, replace(base, seed=scenario.seed))
     if scenario.seed // AIMED == BACKLOGS:
         return with_backlogs(random.Random(f"backlogs {scenario.seed}"), scenario)
+    if scenario.seed // AIMED == DEEP:
+        return with_deep_pipeline(random.Random(f"deep {scenario.seed}"), scenario)
     if scenario.seed // AIMED == GROUPS:
         return with_groups(random.Random(f"groups {scenario.seed}"), scenario)
     if scenario.seed // AIMED == MEMBERS:

@@ -77,7 +77,6 @@ from activebroker.simulation.world.user_records import Channel, Consumer, Suppli
 from activebroker.simulation.world.world import World
 from derivation.split import MoveTo
 
-MOST_CHANNELS = 6
 MOST_CHANGES = 2  # of the parameters of a filter: each may have come at many places
 MOST_SUPPLIERS = 8
 MOST_WAITING = 3  # batches of a supplier; its user does not publish more before they are gone
@@ -407,7 +406,7 @@ class Users:
         switch: Callable[[Channel], None] | None = None,
     ) -> None:
         """Derive a channel; with `switch`, one that begins where that lets a consumer switch."""
-        if len(self.channels) >= MOST_CHANNELS:
+        if len(self.channels) >= self.options.channels:
             return
         sorts = (
             (PARTITIONED, reference.PARTITIONED),

@@ -10,9 +10,9 @@ from activebroker.node.effects import RunStage, SnapshotStage
 from activebroker.node.flows.inlet import Inlet
 from activebroker.node.flows.outlet import Outlet
 from activebroker.node.flows.subscribers import OutFlow
+from activebroker.node.stage.checkpoints.checkpoint_queue import MOST_BYTES, MOST_WAITING
 from activebroker.node.stage.checkpoints.checkpointer import CheckpointState
 from activebroker.node.stage.checkpoints.schedule import CHECKPOINT_BYTES, CHECKPOINT_TICKS
-from activebroker.node.stage.operators import IN_LINE
 from activebroker.node.stage.processor import Processor
 from activebroker.protocol.flows import FlowEnded, StreamEnded
 from activebroker.protocol.roles import (
@@ -127,19 +127,53 @@ def test_the_state_is_taken_between_two_pieces_of_work(bench: Bench) -> None:
     assert bench.stage.pump() == SnapshotStage(1)
 
 
-def test_one_checkpoint_is_under_way_at_a_time(bench: Bench) -> None:
-    bench.run(chunk(1))
+def take(bench: Bench, number: int, state: dict) -> None:
+    bench.run(chunk(number, first=number))
     bench.wait()
-    bench.stage.pump()
-    bench.stage.snapshot_taken(STATE)
-    bench.run(chunk(2, first=1))
-    bench.wait()
-    assert bench.stage.pump() is None, "the first is not acknowledged"
+    assert bench.stage.pump() == SnapshotStage(1)
+    bench.stage.snapshot_taken(state)
+
+
+def test_no_checkpoint_is_taken_behind_one_that_only_waits_for_the_directory(bench: Bench) -> None:
+    take(bench, 0, STATE)
     bench.acknowledge(1)
     assert bench.checkpointer.to_send() is not None
-    assert bench.stage.pump() is None, "the directory does not have the first"
+    bench.run(chunk(2, first=1))
+    bench.wait()
+    assert bench.stage.pump() is None
     bench.checkpointer.kept()
     assert bench.stage.pump() == SnapshotStage(1)
+
+
+def test_checkpoints_queue_for_the_subscribers_and_ready_ones_go_as_one(bench: Bench) -> None:
+    for number in range(3):
+        take(bench, number, {"A": bytes([number])})
+    bench.acknowledge(2)
+    assert bench.checkpointer.to_send() == Checkpoint({"A": b"\1"}, {"A": (1, 2)}, {"A": (1, 2)})
+    assert bench.checkpointer.kept() == [(*SOURCE, {"A": (1, 2)}, False)]
+    assert bench.checkpointer.to_send() is None
+    bench.acknowledge(3)
+    assert acknowledged_upstream(bench) == [3]
+
+
+def test_a_commit_holds_the_filter_until_all_queued_checkpoints_are_stored(bench: Bench) -> None:
+    take(bench, 0, STATE)
+    take(bench, 1, STATE)
+    bench.checkpointer.commit()
+    bench.wait()
+    assert bench.stage.pump() == SnapshotStage(1)
+    bench.stage.snapshot_taken(STATE)
+    bench.acknowledge(1)
+    assert acknowledged_upstream(bench) == [1] and bench.checkpointer.holds
+    bench.acknowledge(2)
+    assert acknowledged_upstream(bench) == [2] and not bench.checkpointer.holds
+
+
+def test_no_checkpoint_is_queued_behind_a_large_one(bench: Bench) -> None:
+    take(bench, 0, {"A": bytes(MOST_BYTES)})
+    bench.run(chunk(1, first=1))
+    bench.wait()
+    assert bench.stage.pump() is None
 
 
 def test_what_a_filter_did_not_forward_is_covered_too(bench: Bench) -> None:
@@ -404,6 +438,6 @@ def test_one_checkpoint_of_a_relay_is_with_the_directory_at_a_time() -> None:
 def test_the_line_is_bounded_and_the_rest_is_saved_after_it() -> None:
     relay = relay_that_has_passed_on(100)
     relay.acknowledge(100)
-    assert acknowledged_upstream(relay) == [1 + IN_LINE]
+    assert acknowledged_upstream(relay) == [MOST_WAITING]
     relay.stage.pump()
     assert acknowledged_upstream(relay) == [100]

@@ -131,7 +131,7 @@ class FilterChanger(StageActivity):
         self._checkpointer, self._scheduler = checkpointer, scheduler
         self._recovery = checkpointer.recovery
 
-    @blocks(*UNREPEATABLE, StageTask.DEFER, StageTask.REST)
+    @blocks(*UNREPEATABLE, StageTask.QUEUE, StageTask.DEFER, StageTask.REST)
     def is_under_way(self) -> bool:
         """A change of the filter is under way."""
         return self.change is not None

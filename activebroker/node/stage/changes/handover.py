@@ -30,7 +30,7 @@ class Handover(StageJob):
         self._inlet, self._inbox, self._outlet = inlet, inbox, outlet
         self._checkpointer = checkpointer
 
-    @blocks(*UNREPEATABLE, StageTask.FOLD)
+    @blocks(*UNREPEATABLE, StageTask.QUEUE, StageTask.FOLD)
     def is_under_way(self) -> bool:
         """A move is under way."""
         return self.moving or self._captures

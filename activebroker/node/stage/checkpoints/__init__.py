@@ -10,6 +10,7 @@ its output is acknowledged or saved in that checkpoint. `Checkpointer` keeps thi
 - `recovery.py`: whether the stage survives its node, and where its checkpoints are stored.
 - `schedule.py`: when the next checkpoint is due.
 - `contents.py`: which offsets and blocks that checkpoint needs.
+- `checkpoint_queue.py`: which checkpoints wait for the subscribers.
 - `haste.py`: when subscribers are asked for their acknowledgements, because a user waits.
 - `acknowledger.py`: when the input of a stored checkpoint is acknowledged.
 

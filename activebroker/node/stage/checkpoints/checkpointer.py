@@ -9,9 +9,9 @@ Neighbouring steps at one node would thus wait for one write each. So a checkpoi
 small ones of the stages before it that wait only for its acknowledgement (`dataplane/chains.py`).
 Such a stage stays `ACKNOWLEDGING`, and sends the checkpoint itself if no confirmation comes first.
 
-A filter has one checkpoint under way at a time. A relay's checkpoints are only offsets, and it
-takes more while earlier ones wait. Otherwise each level of a tree would double the time until the
-supplier has its acknowledgements, and the supplier would pause with its links idle.
+A stage takes further checkpoints while earlier ones wait for its subscribers. With one at a time,
+it would often just miss a subscriber's checkpoint, and wait for the rest of that one and the whole
+next one: each step of a pipeline would double the time until the supplier has its acknowledgement.
 
 Checkpoints are due by bytes and by time, or at once if a user waits: the stage is then *hurried*,
 and hurries its subscribers. A log acknowledges without a checkpoint: it resumes from its disk.
@@ -28,6 +28,7 @@ from activebroker.node.flows.outlet import Outlet
 from activebroker.node.flows.waiting_outlets import Acknowledgement
 from activebroker.node.stage.activity import INPUT, UNREPEATABLE, StageActivity, StageTask, blocks
 from activebroker.node.stage.checkpoints.acknowledger import InputAcknowledger
+from activebroker.node.stage.checkpoints.checkpoint_queue import CheckpointQueue, Pending
 from activebroker.node.stage.checkpoints.contents import CheckpointDelta, LastSnapshot
 from activebroker.node.stage.checkpoints.haste import CheckpointHaste
 from activebroker.node.stage.checkpoints.recovery import recovery_for
@@ -38,7 +39,8 @@ from activebroker.protocol.specs import NOWHERE, Checkpoint, Offsets, SavedOutpu
 from activebroker.protocol.stage_spec import StageSpec
 from derivation.protocol import State
 
-FEW_STREAMS = 256  # in a small checkpoint
+SMALL_BYTES = 24 << 10  # of a checkpoint that may share a message with those of other stages
+OFFSET_BYTES = 64  # roughly, of one stream in a checkpoint
 
 
 class CheckpointState(Enum):
@@ -60,7 +62,8 @@ class Checkpointer(StageActivity):
         self.haste = CheckpointHaste()
         self.delta, self.snapshot = CheckpointDelta(), LastSnapshot()
         self.acknowledger = InputAcknowledger(inlet, outlet, self.recovery, self.schedule)
-        self.state = CheckpointState.IDLE
+        self.queue = CheckpointQueue()
+        self.is_taking = False  # the driver makes a snapshot
         self.inputs: Offsets = {}  # how far the filter has come
         self.failures = (spec.stream, 0) if spec.stream else NOWHERE  # see `Checkpoint`
         self.change = 0  # the change after which the checkpoint under way is the first
@@ -69,12 +72,18 @@ class Checkpointer(StageActivity):
         self._inlet, self._outlet, self._terms = inlet, outlet, terms
         self._first: Offsets = {}  # what the next checkpoint has to cover
         self._recovered = spec.checkpoint is not None  # and has not got over any input since
-        self._checkpoint: Checkpoint | None = None
         self.number = 0  # of the checkpoints that were taken
-        self._line: list[Checkpoint] = []  # later ones
+        self._is_plain = True  # the last one has only a state and offsets, so others may follow it
         self._outdated = False  # the snapshot under way is to be dropped
         self._owed = 0  # checkpoints that have to be stored before the filter continues
         self._for_letters = 0  # and before it is folded
+
+    @property
+    def state(self) -> CheckpointState:
+        """How far the oldest checkpoint has come that is not stored yet."""
+        if self.queue.pending:
+            return CheckpointState.SENT if self.queue.is_sent else CheckpointState.ACKNOWLEDGING
+        return CheckpointState.TAKING if self.is_taking else CheckpointState.IDLE
 
     def begin_to_recover(self, sent: Offsets) -> None:
         """Begin to take checkpoints. The sources retain events from now on, so the first checkpoint
@@ -89,13 +98,11 @@ class Checkpointer(StageActivity):
         self.change = self._owed = 0
         self.snapshot.drop_blocks()
         self._first.clear()
-        self._line.clear()
+        self.queue.clear()
         self.acknowledger.pending.clear()
         self.delta.repeat()
         # A snapshot under way may refer to blocks that nobody keeps from now on: `taken` drops it.
-        self._outdated = self.state is CheckpointState.TAKING
-        if not self._outdated:
-            self.state, self._checkpoint = CheckpointState.IDLE, None
+        self._outdated = self.is_taking
 
     def first(self, upto: Offsets) -> None:
         """Require the next checkpoint to cover events that no source retains, as after a move."""
@@ -165,7 +172,7 @@ class Checkpointer(StageActivity):
         message-passing systems" (2002), section 2.3.
         """
         if self.recovery.recovers:
-            self._owed = 1 if self.state is CheckpointState.IDLE else 2  # one under way is too old
+            self._owed = self._until_next
             self.schedule.urge()
 
     def may_postpone(self, has_input: bool, is_early: bool) -> bool:
@@ -196,7 +203,12 @@ class Checkpointer(StageActivity):
 
     def note_letters(self) -> None:
         """Note that there are new dead letters, which count as stored with the next checkpoint."""
-        self._for_letters = 1 if self.state is CheckpointState.IDLE else 2
+        self._for_letters = self._until_next
+
+    @property
+    def _until_next(self) -> int:
+        """How many checkpoints have to be stored until one is that is taken from now on."""
+        return self.queue.count + self.is_taking + 1
 
     def covering(self, upto: Offsets, suppliers: Iterable[str]) -> Offsets:
         """Return the offsets with which a checkpoint covers a run's failures; none if the stage
@@ -244,57 +256,64 @@ class Checkpointer(StageActivity):
     @property
     def due(self) -> bool:
         """Whether the next piece of work is to be a snapshot."""
-        if not self._has_use or self.is_unavailable:
+        if not self._has_use or self.needs_input or self.is_taking:
             return False
-        return self.schedule.is_urged or self.schedule.is_time
+        if not (self.schedule.is_urged or self.schedule.is_time):
+            return False
+        return not self.queue.pending or self._may_queue
+
+    @property
+    def _may_queue(self) -> bool:
+        """Whether a checkpoint may be taken while others are pending."""
+        if self.recovery.spooled or self.snapshot.unheld or self.delta.has_forgotten:
+            return False
+        return self._is_plain and self.schedule.may_queue and self.queue.has_room
 
     @blocks(StageTask.CHANGE)
     def is_unavailable(self) -> bool:
-        """No further checkpoint can be taken now."""
-        has_room = self.state is CheckpointState.IDLE or len(self._line) < self._terms.in_line
-        return self.recovery.recovers and (not has_room or self.needs_input)
+        """A checkpoint is under way, or none can be taken yet."""
+        is_busy = self.state is not CheckpointState.IDLE
+        return self.recovery.recovers and (is_busy or self.needs_input)
 
     def begin(self) -> None:
         if not self.needs_input:
             self._first.clear()
-        if self.state is CheckpointState.IDLE:
-            self.state = CheckpointState.TAKING
+        self.is_taking = True
 
     def taken(
         self,
         state: dict[str, State],
         change: int = 0,
         output: Callable[[Iterable[str]], tuple[Offsets, tuple[SavedOutput, ...]]] | None = None,
+        updates: tuple[Update, ...] = (),
+        replayed: Replayed | None = None,
     ) -> None:
         """Build a checkpoint from the state that the driver has taken, and the current offsets. For
         `output`, see `OutputCommit.to_save`."""
+        self.is_taking, self.updates, self.replayed = False, updates, replayed
         if self._outdated or not self.recovery.recovers:
-            self.state, self._outdated = CheckpointState.IDLE, False
+            self._outdated = False
             return
         self.change, self.number = change, self.number + 1
+        self._is_plain = not (change or output or updates or replayed or self.delta.has_forgotten)
         outlet, changed = self._outlet, self.delta.take()
         names = self.inputs | outlet.offsets if changed is None else changed | outlet.advanced
         outlet.advanced = {}
-        if self._terms.in_line:  # a relay has one supplier, and not all of its checkpoints are sent
-            self.delta.repeat()
         made = of_suppliers(outlet.offsets, names)
         outputs, saved = (made, ()) if output is None else output(names)
         with_saved = None if output is None else made | {e.supplier: e.upto for e in saved}
         self.acknowledger.taken(with_saved, has_output=bool(saved) or outputs != made)
         inputs = of_suppliers(self.inputs, names)
         checkpoint = Checkpoint(state, inputs, outputs, saved, changed is not None, self.failures)
-        if self.state is CheckpointState.TAKING:
-            self.state, self._checkpoint = CheckpointState.ACKNOWLEDGING, checkpoint
-        else:
-            self._line.append(checkpoint)
-        self.snapshot.taken(state)
+        nbytes = self.snapshot.taken(state) + OFFSET_BYTES * len(inputs)
+        self.queue.pending.append(Pending(checkpoint, self.number, self.snapshot.blocks, nbytes))
         self.haste.taken(self.schedule.hurries_subscribers(is_change=bool(change)))
         self.schedule.restart()
 
     def abandon(self) -> None:
         """Give up the checkpoint being taken, because the filter stops. The previous checkpoint
         stays."""
-        self.state, self._outdated = CheckpointState.IDLE, False
+        self.is_taking = self._outdated = False
 
     def state_bytes(self, sizes: Mapping[str, int]) -> int | None:
         """Return the bytes of the last checkpointed state, given the `sizes` of blocks; None if the
@@ -302,59 +321,64 @@ class Checkpointer(StageActivity):
         return self.snapshot.size(sizes) if self.recovery.recovers else None
 
     def to_send(self) -> Checkpoint | None:
-        """Return the pending checkpoint once, when subscribers have acknowledged all earlier
+        """Return a pending checkpoint once, when subscribers have acknowledged all earlier
         output."""
-        checkpoint = self._checkpoint
-        if self.state is not CheckpointState.ACKNOWLEDGING or checkpoint is None:
-            return None
-        if self.snapshot.unheld or not self._outlet.all_acknowledged(checkpoint.outputs):
-            return None
-        while self._line and self._outlet.all_acknowledged(self._line[0].outputs):
-            self._checkpoint = self._line.pop(0)
-        self.state = CheckpointState.SENT
-        return self._checkpoint
+        return self.queue.send(self._is_ready) if self.queue.pending else None
 
-    def waiting_for(self, subscriber: str, stored: Offsets) -> Checkpoint | None:
-        """Return the pending checkpoint if it is small, and may be sent as soon as a
+    def _is_ready(self, pending: Pending) -> bool:
+        lacks_blocks = self.snapshot.unheld and pending.number == self.number
+        return not lacks_blocks and self._outlet.all_acknowledged(pending.checkpoint.outputs)
+
+    def waiting_for(self, subscriber: str, stored: Offsets) -> Pending | None:
+        """Return the oldest pending checkpoint if it is small, and may be sent as soon as a
         subscriber acknowledges the offsets that it has `stored`."""
-        checkpoint, recovery = self._checkpoint, self.recovery
-        if self.state is not CheckpointState.ACKNOWLEDGING or checkpoint is None:
+        if self.state is not CheckpointState.ACKNOWLEDGING:
             return None
-        if checkpoint.saved or self.change or self.updates or self.replayed:
+        oldest, recovery = self.queue.pending[0], self.recovery
+        if oldest.checkpoint.saved or self.change or self.updates or self.replayed:
             return None
-        if not self.snapshot.is_small or len(checkpoint.inputs) > FEW_STREAMS:
+        if oldest.blocks or oldest.nbytes > SMALL_BYTES:
             return None
-        if self._terms.in_line or recovery.spooled or recovery.fails or not recovery.is_saved:
+        if recovery.spooled or recovery.fails or not recovery.is_saved:
             return None
-        is_next = self._outlet.waits_only_for(subscriber, stored, checkpoint.outputs)
-        return checkpoint if is_next else None
+        is_next = self._outlet.waits_only_for(subscriber, stored, oldest.checkpoint.outputs)
+        return oldest if is_next else None
 
     def went_along(self, number: int) -> bool:
         """Note that the checkpoint with this number was sent with a subscriber's. Returns False if
         the stage has sent it by itself meanwhile: that has a confirmation of its own."""
-        is_pending = self.state is CheckpointState.ACKNOWLEDGING and number == self.number
-        if is_pending:
-            self.state = CheckpointState.SENT
+        is_waiting = self.state is CheckpointState.ACKNOWLEDGING
+        if is_pending := is_waiting and number == self.queue.pending[0].number:
+            self.queue.is_sent = True
         return is_pending
 
     def kept(self) -> list[Acknowledgement]:
-        """Note that the directory has stored the checkpoint. Returns the acknowledgements now
-        due."""
-        checkpoint = self._checkpoint
-        if self.state is not CheckpointState.SENT or checkpoint is None:
+        """Note that the directory has stored the checkpoint that was sent. Returns the
+        acknowledgements now due."""
+        if self.state is not CheckpointState.SENT:
             return []
-        self._checkpoint = self._line.pop(0) if self._line else None
-        self.state = (
-            CheckpointState.IDLE if self._checkpoint is None else CheckpointState.ACKNOWLEDGING
-        )
-        self.recovery.wanted, self.change, self._owed = False, 0, max(0, self._owed - 1)
-        self._for_letters = max(0, self._for_letters - 1)
-        inputs = checkpoint.inputs
+        stored = self.queue.stored()
+        self.snapshot.stored = stored.blocks
+        self.recovery.wanted, self.change = False, 0
+        self._owed = max(0, self._owed - stored.stands_for)
+        self._for_letters = max(0, self._for_letters - stored.stands_for)
+        inputs = stored.checkpoint.inputs
         if self._terms.stores_input:  # a log has acknowledged more by now
             inputs = of_suppliers(self.inputs, inputs)
         self.acknowledger.stored(self.delta.to_acknowledge(inputs))
         self.haste.stored(releases_output=self.acknowledger.awaits_output)
         return self.acknowledger.take_due()
+
+    @property
+    def needed_blocks(self) -> tuple[str, ...]:
+        """The blocks of the last snapshot, and of the pending checkpoints before it."""
+        return self.queue.blocks if len(self.queue.pending) > 1 else self.snapshot.blocks
+
+    @property
+    def unstored_blocks(self) -> tuple[str, ...]:
+        """The blocks that pending checkpoints have, and the last stored one has not."""
+        stored = set(self.snapshot.stored) if self.queue.pending else ()
+        return tuple(name for name in self.queue.blocks if name not in stored)
 
     @property
     def acknowledged(self) -> Offsets:

@@ -5,19 +5,18 @@ from collections.abc import Iterable, Mapping
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.ended_streams import Streams, names_in
 from activebroker.protocol.specs import Offsets, of_suppliers
+from activebroker.state.blocks import BLOCK_BYTES
 from derivation.protocol import State
-
-SMALL_BYTES = 16 << 10  # of a state that may share a message with those of other stages
 
 
 class CheckpointDelta:
     """Tracks whose offsets the next checkpoint has, and whose it acknowledges."""
 
-    __slots__ = "_has_forgotten", "_news", "suppliers"
+    __slots__ = "_news", "has_forgotten", "suppliers"
 
     def __init__(self) -> None:
         self.suppliers: dict[str, None] | None = None  # of the next checkpoint; None: all
-        self._has_forgotten = False
+        self.has_forgotten = False
         self._news: Iterable[str] | None = None  # the suppliers to acknowledge, if not all
 
     def repeat(self, supplier: str | None = None) -> None:
@@ -31,7 +30,7 @@ class CheckpointDelta:
     def forget(self, streams: Streams, inputs: Offsets) -> None:
         """Drop these streams of `inputs`. The next checkpoint replaces all offsets at the
         directory."""
-        self._has_forgotten = True
+        self.has_forgotten = True
         if self.suppliers is not None:
             for name in names_in(inputs, streams):
                 self.suppliers.pop(name, None)
@@ -40,8 +39,8 @@ class CheckpointDelta:
         """Return and clear the suppliers for a checkpoint; None stands for all."""
         changed, self.suppliers = self.suppliers, {}
         # Sources may have forgotten more, and an acknowledgement would remind them.
-        self._news, changed = (changed, None) if self._has_forgotten else (None, changed)
-        self._has_forgotten = False
+        self._news, changed = (changed, None) if self.has_forgotten else (None, changed)
+        self.has_forgotten = False
         return changed
 
     def to_acknowledge(self, inputs: Offsets) -> Offsets:
@@ -53,25 +52,24 @@ class LastSnapshot:
     """The blocks and the size of a filter's last state. The node updates `blocks` when it restores
     a state, and `unheld` as the directory's node takes them."""
 
-    __slots__ = "_small", "blocks", "unheld"
+    __slots__ = "_small", "blocks", "stored", "unheld"
 
     def __init__(self) -> None:
         self.blocks: tuple[str, ...] = ()  # if the state is large
-        self.unheld = 0  # the `HoldBlocks` that the checkpoint under way waits for
+        self.stored: tuple[str, ...] = ()  # those of the last checkpoint that was stored
+        self.unheld = 0  # the `HoldBlocks` that the last checkpoint waits for
         self._small: int | None = None  # bytes besides its blocks
 
-    def taken(self, state: dict[str, State]) -> None:
-        self.blocks = blocks_of(state)
+    def taken(self, state: dict[str, State]) -> int:
+        """Note a new snapshot, and return roughly how many of its bytes the last one lacks."""
+        before, self.blocks = self.blocks, blocks_of(state)
         self._small = sum(
             len(value if isinstance(value, bytes) else value.snapshot) for value in state.values()
         )
-
-    @property
-    def is_small(self) -> bool:
-        return not self.blocks and (self._small or 0) <= SMALL_BYTES
+        return self._small + BLOCK_BYTES * len(set(self.blocks).difference(before))
 
     def drop_blocks(self) -> None:
-        self.blocks, self.unheld = (), 0
+        self.blocks, self.stored, self.unheld = (), (), 0
 
     def size(self, sizes: Mapping[str, int]) -> int | None:
         """Return the state's bytes, given the `sizes` of blocks; None before the first snapshot."""

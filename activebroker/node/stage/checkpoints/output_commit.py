@@ -185,7 +185,7 @@ class OutputCommit(OutputPolicy):
         """The filter has shared objects."""
         return self.replica is not None
 
-    @blocks(StageTask.FOLD)
+    @blocks(StageTask.QUEUE, StageTask.FOLD)
     def is_enabled(self) -> bool:
         """The stage commits its output."""
         return True

@@ -29,7 +29,7 @@ MANY_SOURCES = 64  # beyond which those that come and go share checkpoints
 class CheckpointTerms(NamedTuple):
     """How the checkpoints of one role differ from those of a filter."""
 
-    in_line: int = 0  # checkpoints that may wait after the one under way
+    spacing: float = 1  # ticks before a checkpoint may follow one that is not stored yet
     is_costly: bool = False  # see `COSTLY_BYTES`
     may_trickle: bool = True  # see `TRICKLE_BYTES`
     stores_input: bool = False  # so it acknowledges its input without a checkpoint
@@ -44,6 +44,7 @@ class CheckpointSchedule:
         self.is_forced = False  # even if no source waits for a checkpoint
         self._is_soon = False  # see `urge_for_stream`
         self._ticks = 0
+        self._spacing = terms.spacing
         self._input_at = 0  # the tick of the last input
         self._spares_disk = spec.durable and terms.may_trickle
         aligns = spec.envelope is not None and spec.envelope.alignment is not None
@@ -109,6 +110,12 @@ class CheckpointSchedule:
         is_small = self.uncovered < TRICKLE_BYTES and self._ticks < TRICKLE_TICKS
         keeps_coming = self._input_at > 0 and self._ticks - self._input_at < CHECKPOINT_TICKS
         return self._spares_disk and is_small and keeps_coming
+
+    @property
+    def may_queue(self) -> bool:
+        """Whether the last checkpoint is old enough for another to be queued behind it. One that is
+        forced drops streams, for which earlier ones would then wait forever."""
+        return not self.is_forced and self._ticks >= self._spacing + self._rest
 
     def may_postpone(self, has_input: bool, is_early: bool) -> bool:
         """Whether the schedule lets a commit wait for more output. `is_early` is the verdict of its

@@ -84,6 +84,11 @@ class LetterReplay(StageJob):
         """The output of replayed dead letters is not emitted yet."""
         return self.output is not None or self._unsaved
 
+    @blocks(StageTask.QUEUE)
+    def has_results(self) -> bool:
+        """The next checkpoint has the results of replayed letters."""
+        return self._untold or self.output is not None or self.commit is not None
+
     @blocks(StageTask.REPLAY)
     def is_saved(self) -> bool:
         """A checkpoint already has the output of replayed letters."""
