@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from activebroker.core.cores import usable_cores
 from activebroker.core.errors import ActiveBrokerError, Closed, ProtocolError, Unreachable
+from activebroker.core.import_locks import lock_packages_first
 from activebroker.core.names import member_of
 from activebroker.core.pandas_import import defer_pandas, warm_up
 from activebroker.core.timeouts import DIRECTORY_SILENCE
@@ -117,6 +118,7 @@ class Runtime:
         crashes: CrashRecord | None = None,
         folder: Path | None = None,
     ) -> None:
+        lock_packages_first()
         if directory is None or member.is_broker or member.pool:
             warm_up()
         defer_pandas()  # a client that only publishes never needs it

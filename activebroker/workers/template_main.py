@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
+from activebroker.core.import_locks import lock_packages_first
 from activebroker.core.pandas_import import hide_pandas
 from activebroker.core.preloading import FOR_FILTERS, preload
 from activebroker.workers import confinement, worker_main
@@ -62,6 +63,7 @@ def _prepare(confined: bool) -> None:
     if confined:
         confinement.unavailable()  # which imports its libraries
     hide_pandas()
+    lock_packages_first()
     preload(*FOR_FILTERS)
     for stream in (sys.stdout, sys.stderr):
         with suppress(AttributeError):
