@@ -16,9 +16,9 @@ _BUILT_IN = {"CPU": "num_cpus", "GPU": "num_gpus", "memory": "memory"}  # with t
 class Placement:
     """Where on a Ray cluster a broker runs.
 
-    All given conditions must hold. Without any, the broker runs on the machine with the fewest of
-    the fabric's brokers. If no node fits and the cluster has an autoscaler, the broker waits for
-    one that does.
+    All given conditions must hold. Among the nodes that fit, the broker runs on the machine with
+    the fewest of the fabric's brokers. If no node fits and the cluster has an autoscaler, the
+    broker waits for one that does.
 
     `node` is a Ray node's name, IP address or id. `near` is a supplier, or any process of the
     fabric: a node on the same machine; only for a broker that is started later than those.
@@ -62,8 +62,7 @@ class Placement:
             )
             return machine, sum(each["NodeID"] == node["NodeID"] for each in taken)
 
-        fitting = filter(self._fits, self._named(nodes))
-        return min(fitting, key=load, default=None) if self.is_free else next(fitting, None)
+        return min(filter(self._fits, self._named(nodes)), key=load, default=None)
 
     def options(
         self, nodes: list[Node], taken: Sequence[Node] = (), scales: Callable[[], bool] = bool
@@ -96,12 +95,15 @@ class Placement:
         options |= {
             option: custom.pop(name) for name, option in _BUILT_IN.items() if name in custom
         }
-        if chosen is not None and (self.node is not None or self.is_free):
+        if chosen is not None:
             from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+            is_soft = self.node is None  # so it can restart elsewhere
             options["scheduling_strategy"] = NodeAffinitySchedulingStrategy(
-                chosen["NodeID"], soft=self.is_free
+                chosen["NodeID"], soft=is_soft, _spill_on_unavailable=is_soft
             )
+            if is_soft and not self._amounts():
+                options["memory"] = 1  # Ray puts an actor that reserves nothing on a random node
         if custom:
             options["resources"] = custom
         if self.labels:

@@ -47,6 +47,7 @@ class PoolActor:
         self._name, self._error = name, ""
         self._has_tried = threading.Event()
         self._draining: Deadlines = {}
+        self._is_restarted = ray.get_runtime_context().was_current_actor_reconstructed
         threading.Thread(target=self._run, args=(key, addresses), daemon=True).start()
 
     def end(self) -> str:
@@ -64,6 +65,9 @@ class PoolActor:
         return f"PoolActor({self._name})"
 
     def _run(self, key: str, addresses: str) -> None:
+        if self._is_restarted:  # the launcher replaces it, under another name
+            ray.kill(ray.get_runtime_context().current_actor)
+            return
         try:
             listen, pool = address_of(ray.util.get_node_ip_address()), pool_of(self._name)
             node = join_fabric(
@@ -152,7 +156,9 @@ class RayCluster:
         given = json.loads(options)
         runtime_env = given.pop("runtime_env")
         _check_keys(runtime_env)
-        own = Placement(**given, restarts=0).options(ray.nodes(), scales=autoscaler_runs)
+        # Ray's memory monitor kills restartable actors first, and of those the newest. Brokers are
+        # restartable, so these must be too, although they only end themselves after a restart.
+        own = Placement(**given, restarts=1).options(ray.nodes(), scales=autoscaler_runs)
         own.pop("scheduling_strategy", None)
         own |= {"name": name + _suffix(self._fabric), "lifetime": "detached"}
         own["max_concurrency"] = 8  # the `end` of each launcher so far takes a thread

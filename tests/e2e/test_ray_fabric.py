@@ -157,6 +157,19 @@ def test_brokers_are_where_they_were_asked_to_be_until_it_is_closed(ray_fabric: 
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+@pytest.mark.parametrize("place", [Placement(), Placement(labels={"side": "!north"})], ids=repr)
+def test_brokers_that_name_no_node_get_one_each(ray_cluster: Any, place: Placement) -> None:
+    import ray
+
+    def node_id(_):
+        return ray.get_runtime_context().get_node_id()
+
+    with RayFabric(dict.fromkeys(["a", "b", "c"], place)) as fabric:
+        calls = [actor.__ray_call__.remote(node_id) for actor in fabric._ray._actors.values()]
+        assert len(set(ray.get(calls))) == 3
+
+
 def test_a_place_that_the_cluster_lacks_is_named(ray_cluster: Any) -> None:
     with pytest.raises(UnknownPlace, match="no live node 'mars'"):
         RayFabric(brokers={"a": Placement(node="mars")})

@@ -13,6 +13,7 @@ from itertools import islice
 import pytest
 import ray
 from brokers_for_tests import PATIENCE, until
+from ray._private.state import actors as actor_table
 
 import activebroker as ab
 from activebroker.core.errors import (
@@ -148,6 +149,22 @@ def test_an_event_that_kills_actors_ends_in_quarantine(fabric, actors):
         supplier.publish_batch([{"n": n} for n in range(10, 20)])
         with pytest.raises(ab.ActiveBrokerError, match="quarantine"):
             list(events)
+    numbers.close()
+    until(lambda: not pool_actors(), "the actors have ended")
+
+
+@pytest.mark.slow
+def test_an_actor_is_restartable_for_the_memory_monitor_but_never_returns(fabric):
+    numbers = fabric.channel("restartable", ab.Json)
+    counted = numbers.derive(Count, at=RayPlace(cpus=0))
+    with counted.subscribe(timeout=120) as events, numbers.supplier() as supplier:
+        first, (before,) = round_trip(supplier, events), pool_actors()
+        (record,) = [e for e in actor_table().values() if e["Name"] == before["name"]]
+        os.kill(first["pid"], signal.SIGKILL)
+        assert round_trip(supplier, events)["seen"] == 2
+        until(lambda: before not in pool_actors(), "the killed actor has ended")
+        assert len(pool_actors()) == 1
+        assert actor_table(record["ActorID"])["NumRestarts"] == 1
     numbers.close()
     until(lambda: not pool_actors(), "the actors have ended")
 

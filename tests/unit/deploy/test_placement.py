@@ -71,7 +71,7 @@ def test_a_node_that_is_not_there_is_named(name: str) -> None:
         (Placement(node="10.0.0.1", resources={"silver": 1}), WEST),
         (Placement(node="10.0.0.1", labels={"disk": "fast"}, cpus=4), WEST),
         (Placement(node=IDS[WEST]), WEST),
-        (Placement(cpus=4, resources={"gold": 2}, labels={"zone": "east"}), None),
+        (Placement(cpus=4, resources={"gold": 2}, labels={"zone": "east"}), EAST),
         (Placement(), EAST),
     ],
     ids=repr,
@@ -83,12 +83,15 @@ def test_of_several_nodes_one_that_has_it_all_is_taken(
     assert (strategy and strategy.node_id) == (node and IDS[node])
 
 
-def test_brokers_without_a_placement_are_spread_over_machines_and_then_nodes() -> None:
+@pytest.mark.parametrize(
+    "place", [Placement(), Placement(cpus=1), Placement(labels={"zone": "!north"})], ids=repr
+)
+def test_brokers_are_spread_over_machines_and_then_nodes(place) -> None:
     far = {**NODES[0], "NodeID": "d" * 56, "NodeName": "far", "NodeManagerAddress": "10.0.0.2"}
     nodes, taken = [*NODES, far], []
     for _ in range(4):
-        strategy = Placement().options(nodes, taken)["scheduling_strategy"]
-        taken.append(Placement().expected(nodes, taken))
+        strategy = place.options(nodes, taken)["scheduling_strategy"]
+        taken.append(place.expected(nodes, taken))
         assert strategy.soft and strategy.node_id == taken[-1]["NodeID"]
     assert [node["NodeName"] for node in taken] == [EAST, "far", WEST, "far"]
 
@@ -119,6 +122,7 @@ def test_labels_are_selectors(labels, node) -> None:
 def test_what_ray_knows_itself_is_no_custom_resource(gpus) -> None:
     node = {**NODES[0], "Resources": {"GPU": 1.0, "memory": 1e9}}
     options = Placement(memory=1 << 20, **gpus).options([node])
+    del options["scheduling_strategy"]
     assert options == {"num_cpus": 0, "num_gpus": 1, "memory": 1 << 20, "max_restarts": -1}
     with pytest.raises(UnknownPlace, match=r"memory=2000000000.*memory=1e\+09"):
         Placement(memory=2 * 10**9).options([node])
