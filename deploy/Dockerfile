@@ -17,9 +17,9 @@ RUN python -m venv /opt/activebroker \
     && /opt/activebroker/bin/pip install --no-cache-dir ".[${EXTRAS}]" ${PACKAGES}
 
 FROM python:${PYTHON}-slim
-# Confinement loads libseccomp, which no wheel has.
+# Confinement loads libseccomp, which no wheel has. KubeRay's probes run wget.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends libseccomp2 \
+    && apt-get install -y --no-install-recommends libseccomp2 wget \
     && rm -rf /var/lib/apt/lists/*
 RUN useradd --uid 10001 --user-group --no-create-home activebroker \
     && install -d -o activebroker -g activebroker -m 0700 /var/lib/activebroker

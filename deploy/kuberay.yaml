@@ -1,14 +1,30 @@
 # A Ray cluster for a RayFabric, for KubeRay 1.5.1 or later. NOT RUN: no test applies this manifest.
-# It needs the secret "ray-token" with the entry "token", the ReadWriteMany claim "activebroker-data",
-# and an image that has activebroker[ray]:
-#   docker build -f deploy/Dockerfile --build-arg EXTRAS=ray --build-arg PACKAGES="ray[default]==2.60.0" -t activebroker-ray:local .
+# It needs the secret "ray-token" with the entry "token", and an image that has activebroker[ray]:
+#   docker build -f deploy/Dockerfile --build-arg EXTRAS=ray --build-arg PACKAGES="ray[default]==2.61.0" -t activebroker-ray:local .
 # See docs/guide/ray.md.
+#
+# Each broker has a pod and a volume of its own, since SQLite's write-ahead log is not safe on a network file system.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: activebroker-atlanta}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: activebroker-dallas}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: activebroker-houston}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}
+---
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
   name: activebroker
 spec:
-  rayVersion: "2.60.0"  # as in the image
+  rayVersion: "2.61.0"  # as in the image
   enableInTreeAutoscaling: true
   autoscalerOptions:
     version: v2  # which reads label selectors
@@ -31,20 +47,28 @@ spec:
             resources:
               limits: {cpu: "1", memory: 2Gi}
   workerGroupSpecs:
-    # For Placement(labels={"role": "broker"}). They offer no CPUs, so no RayPlace takes any.
-    - groupName: brokers
-      replicas: 3
-      minReplicas: 3
-      maxReplicas: 3
-      labels: {role: broker}
+    # For Placement(labels={"broker": NAME}). They offer no CPUs, so no RayPlace takes any.
+    - &broker
+      groupName: atlanta
+      labels: {broker: atlanta}
+      replicas: 1
+      minReplicas: 1
+      maxReplicas: 1
       rayStartParams: {num-cpus: "0"}
       template:
-        spec:
+        metadata: &metadata
+          labels: {app.kubernetes.io/component: broker}
+        spec: &pod
           terminationGracePeriodSeconds: 60
-          # For RayFabric(data="/var/lib/activebroker"). A broker may restart on any of these pods.
-          volumes:
-            - name: data
-              persistentVolumeClaim: {claimName: activebroker-data}
+          affinity:
+            podAntiAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+                - weight: 100
+                  podAffinityTerm:
+                    topologyKey: kubernetes.io/hostname
+                    labelSelector:
+                      matchLabels: {app.kubernetes.io/component: broker}
+          volumes: [{name: data, persistentVolumeClaim: {claimName: activebroker-atlanta}}]
           securityContext: {fsGroup: 10001}
           containers:
             - name: ray
@@ -53,7 +77,23 @@ spec:
               resources:
                 limits: {cpu: "1", memory: 2Gi}
               volumeMounts:
-                - {name: data, mountPath: /var/lib/activebroker}
+                - {name: data, mountPath: /var/lib/activebroker}  # for RayFabric(data=...)
+    - <<: *broker
+      groupName: dallas
+      labels: {broker: dallas}
+      template:
+        metadata: *metadata
+        spec:
+          <<: *pod
+          volumes: [{name: data, persistentVolumeClaim: {claimName: activebroker-dallas}}]
+    - <<: *broker
+      groupName: houston
+      labels: {broker: houston}
+      template:
+        metadata: *metadata
+        spec:
+          <<: *pod
+          volumes: [{name: data, persistentVolumeClaim: {claimName: activebroker-houston}}]
     # For RayPlace(labels={"role": "filter"}).
     - groupName: filters
       replicas: 0

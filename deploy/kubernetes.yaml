@@ -85,6 +85,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # It stands in brackets below, which IPv6 needs and IPv4 may have.
             - name: POD_IP
               valueFrom:
                 fieldRef:
@@ -97,16 +98,16 @@ spec:
               value: activebroker.$(NAMESPACE).svc
             # For the readiness probe, and for commands in `kubectl exec`.
             - name: ACTIVEBROKER_ADDRESS
-              value: tcp://$(POD_IP):7400
+              value: tcp://[$(POD_IP)]:7400
           args:
             - broker
             - --name=$(POD)
-            - --listen=tcp://$(POD_IP):7400
+            - --listen=tcp://[$(POD_IP)]:7400
             - --advertise=tcp://$(POD).$(DOMAIN):7400
             - --join=tcp://activebroker-0.$(DOMAIN):7400,tcp://activebroker-1.$(DOMAIN):7400,tcp://activebroker-2.$(DOMAIN):7400
             - --data=/var/lib/activebroker
             # For the page, HTTP clients, and the metrics of deploy/prometheus/alerts.yml.
-            - --http=$(POD_IP):7480
+            - --http=[$(POD_IP)]:7480
             - --http-certificate=/etc/activebroker/tls/tls.crt
             - --http-private-key=/etc/activebroker/tls/tls.key
             - --http-hosts=activebroker,$(DOMAIN),$(POD).$(DOMAIN)

@@ -119,7 +119,10 @@ class Http:
 
     def __post_init__(self) -> None:
         from activebroker.fabric.broker.fabric_key import is_loopback
+        from activebroker.transport.addresses import unbracketed
 
+        if isinstance(self.address, str):
+            object.__setattr__(self, "address", unbracketed(self.address))
         self._endpoint()
         for name in ("hosts", "origins"):
             given = getattr(self, name)

@@ -5,6 +5,7 @@ would try only the first address of one family, and stop all connections while i
 """
 
 import ipaddress
+import re
 import socket
 import time
 from urllib.parse import urlsplit
@@ -25,7 +26,7 @@ def parts_of(address: str) -> tuple[str, int]:
     Raises Unreachable for what is no address.
     """
     try:
-        parts = urlsplit(str.replace(address, ":*", ":0"))
+        parts = urlsplit(unbracketed(str.replace(address, ":*", ":0")))
         if parts.scheme == "tcp" and parts.hostname and parts.port is not None:
             return parts.hostname, parts.port
     except TypeError, ValueError:  # not a string, or a non-numeric port
@@ -38,6 +39,12 @@ def parts_of(address: str) -> tuple[str, int]:
     elif isinstance(address, str) and address.count(":") > 2:
         hint = " An IPv6 address needs brackets: tcp://[::1]:7400."
     raise Unreachable(f"{address!r} is not an address. Expected tcp://host:port.{hint}")
+
+
+def unbracketed(address: str) -> str:
+    """Remove brackets around an IPv4 address. A template such as `[$(POD_IP)]:7400` has them for
+    either family."""
+    return re.sub(r"\[([\d.]+)\]", r"\1", address)
 
 
 def address_of(host: str, port: int = 0) -> str:

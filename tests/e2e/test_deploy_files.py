@@ -20,6 +20,7 @@ from brokers_for_tests import until
 from ports_for_tests import free_port
 
 import activebroker as ab
+from activebroker.transport.addresses import parts_of
 
 pytestmark = pytest.mark.fast
 
@@ -182,12 +183,12 @@ def test_a_site_in_the_image_needs_no_home_and_keeps_its_backlog(tmp_path, port)
                 container.kill()
 
 
-def pod(number):
+def pod(number, ip=None):
     """The environment and the command of a pod, as the kubelet expands them."""
     fields = {
         "metadata.name": f"{MANIFEST['StatefulSet']['metadata']['name']}-{number}",
         "metadata.namespace": "default",
-        "status.podIP": f"127.0.0.1{number}",
+        "status.podIP": ip or f"127.0.0.1{number}",
     }
     environment = {}
 
@@ -205,6 +206,27 @@ def pod(number):
         *json.loads(*instructions("ENTRYPOINT")),
         *map(expanded, CONTAINER["args"]),
     ]
+
+
+def test_each_broker_on_kuberay_has_a_volume_of_its_own():
+    *claims, cluster = yaml.safe_load_all((DEPLOY / "kuberay.yaml").read_text())
+    assert all(each["spec"]["accessModes"] == ["ReadWriteOnce"] for each in claims)
+    groups = [each for each in cluster["spec"]["workerGroupSpecs"] if "broker" in each["labels"]]
+    assert len({each["labels"]["broker"] for each in groups if each["maxReplicas"] == 1}) == 3
+    volumes = [volume for each in groups for volume in each["template"]["spec"]["volumes"]]
+    names = [each["persistentVolumeClaim"]["claimName"] for each in volumes]
+    assert names == [each["metadata"]["name"] for each in claims]
+    assert re.search("apt-get install .* wget", DOCKERFILE.rpartition("\nFROM ")[2])  # its probes
+
+
+@pytest.mark.parametrize("ip", ["10.1.2.3", "fd00::7"])
+def test_a_pod_listens_at_its_address_of_either_family(ip):
+    environment, command = pod(0, ip)
+    flags = dict(each.split("=") for each in command[2:])
+    assert (
+        parts_of(flags["--listen"]) == parts_of(environment["ACTIVEBROKER_ADDRESS"]) == (ip, 7400)
+    )
+    assert ab.Http(flags["--http"], plain=True)._endpoint() == (ip, 7480)
 
 
 def test_the_parts_of_the_manifest_fit_each_other():
