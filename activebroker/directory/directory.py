@@ -86,7 +86,7 @@ from activebroker.directory.requests.scopes import names_in
 from activebroker.directory.requests.steps import Change
 from activebroker.directory.status.connectors import ConnectorReports
 from activebroker.directory.status.move_stories import Stories
-from activebroker.directory.status.report import channel_rows, listing, report, view_of
+from activebroker.directory.status.report import channel_rows, excerpt, listing, report, view_of
 from activebroker.directory.status.states import read_checkpoint, read_state
 from activebroker.directory.status.totals import Gatherer, Summary
 from activebroker.directory.streams import ended_streams, gaps, stream_records
@@ -327,6 +327,9 @@ class Directory:
                 self._invitations.request(caller, body, done)
             case ReportStatus() if (member := self._permissions.limited(caller)) is not None:
                 done(view_of(self.context, member, caller), None)
+            case ReportStatus(like) if like is not None:
+                found = excerpt(self.context, like)
+                done(replace_field(found, connectors=self._connectors.at_urls(like)), None)
             case ReportStatus():
                 status = self._status(caller, done)
                 self._queue.run_beside(status, lambda _, e: done(None, e) if e else None)

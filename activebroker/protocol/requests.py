@@ -415,7 +415,13 @@ class Attach(Request, frozen=True):
 
 
 class ReportStatus(Request, frozen=True):
-    """Answer with the whole fabric: members, channels, and every node's counters."""
+    """Answer with the whole fabric: members, channels, and every node's counters.
+
+    With `like`, the members will do, with the connectors that have one of these URLs, and the
+    filters outside pipelines that have one of these names.
+    """
+
+    like: tuple[str, ...] | None = None
 
     answer = Status
 

@@ -51,6 +51,11 @@ ADDITIONS: dict[str, Added] = {
     "ReportUnloaded": Added(DEFAULTS, passing=True),
     "LettersStored.full": Added(DEFAULTS, ignorable=True),
     "Derive.lends": Added(DEFAULTS, ignorable=True),
+    #
+    # The status
+    "ReportStatus.like": Added(DEFAULTS, ignorable=True),
+    "StageStatus.is_unsettled": Added(DEFAULTS, ignorable=True),
+    "NodeStatus.cut_from": Added(DEFAULTS, ignorable=True),
 }
 
 

@@ -15,7 +15,7 @@ together.
 New shards start in the same way, from the checkpoints of their predecessors: see `inheritance.py`.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -99,7 +99,8 @@ class Cutover:
             e for step, new in envelopes.items() for e in steps_ahead(step) if has_version(e, new)
         }
         envelopes = {step: new for step, new in envelopes.items() if step not in done}
-        ordered = [e for e in graph.derived_downwards() if e in members or e in self._inserted]
+        concerned = {*members, *self._inserted}
+        ordered = [e for e in _downwards(graph, concerned) if e in concerned]
         for step in filter(members.__contains__, ordered):
             if why := why_no_pause(self.context, step):
                 raise error_of(
@@ -303,12 +304,17 @@ def why_no_pause(context: DirectoryContext, step: Derived) -> str:
     return ""
 
 
+def _downwards(graph: Graph, steps: Collection[Derived]) -> Iterator[Derived]:
+    """The channels below the roots of these steps, parents first."""
+    return graph.below(*sorted({each.root for each in steps}, key=lambda root: root.name))
+
+
 def _levels(graph: Graph, steps: Collection[Derived]) -> list[list[Derived]]:
     """Divide steps into *levels*, parents first. No step feeds another of its level, even
     indirectly."""
     levels: dict[int, list[Derived]] = {}
     passed: dict[Channel, int] = {}  # the most of these steps that a channel's events have passed
-    for step in graph.derived_downwards():
+    for step in _downwards(graph, steps):
         depth = max(passed.get(source, 0) for source in step.sources)
         passed[step] = depth + (step in steps)
         if step in steps:

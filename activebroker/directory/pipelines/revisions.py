@@ -39,9 +39,9 @@ class _RevisionHead(Struct):
 
 def history(context: DirectoryContext, pipeline: str = "") -> list[Revision]:
     """The revisions of a pipeline, or of all, oldest first. Raises DataUnavailable."""
-    records = context.records.of(REVISION, "")
-    names = (name for name in records if pipeline in ("", name.rpartition(" ")[0]))
-    return sorted((_read(records[name]) for name in names), key=lambda e: (e.pipeline, e.number))
+    records, numbers = context.records.of(REVISION, ""), context.pipelines.numbers
+    names = [pipeline] if pipeline else sorted(numbers)
+    return [_read(records[f"{name} {n}"]) for name in names for n in numbers.get(name, ())]
 
 
 def latest(context: DirectoryContext) -> dict[str, Revision]:
@@ -51,6 +51,7 @@ def latest(context: DirectoryContext) -> dict[str, Revision]:
 
 def store(context: DirectoryContext, revision: Revision) -> None:
     context.records.put(REVISION, "", f"{revision.pipeline} {revision.number}", encoded(revision))
+    context.pipelines.note(revision.pipeline, revision.number)
 
 
 def expire(context: DirectoryContext, pipeline: str) -> list[str]:
@@ -61,8 +62,11 @@ def expire(context: DirectoryContext, pipeline: str) -> list[str]:
     expired = [each for each in known[:-KEPT_REVISIONS] if each not in good]
     for revision in expired:
         context.records.delete(REVISION, "", f"{pipeline} {revision.number}")
-    needed = {table for each in history(context) for table in each.tables}
-    return sorted({table for each in expired for table in each.tables} - needed)
+        context.pipelines.note(pipeline, revision.number)
+    tables = {table for each in expired for table in each.tables}
+    tables -= {table for each in history(context, pipeline) for table in each.tables}
+    others = history(context) if tables else ()
+    return sorted(tables - {table for each in others for table in each.tables})
 
 
 def _read(value: bytes) -> Revision:
@@ -80,20 +84,18 @@ def running(
 ) -> dict[str, Running]:
     """Describe those of the named steps that exist in the fabric, each with the reason why the
     pipeline cannot have it, if there is one."""
-    others = (each for each in latest(context).values() if each.pipeline != pipeline)
     text = "pipeline {0!r} has it (to change that pipeline, apply with name={0!r}, or --name)"
-    owners = {step.name: text.format(e.pipeline) for e in others for step in e.steps}
     found = {}
     for name in names:
         channel, source = context.graph.channels.get(name), sources.all.get(name)
+        why = text.format(rival) if (rival := context.pipelines.rival(name, pipeline)) else ""
         if source is not None and not source.removed:
             stored, parents = source.stored, (source.channel.name,)
             step = Step(name, "source", parents, stored.type, stored.at, connector=stored.spec)
             pool = stored.readers.pool if stored.readers else None
             step = replace(step, keep=stored.keep, readers=stored.readers, pool=pool)
-            found[name] = Running(step, obstacle=owners.get(name, ""))
+            found[name] = Running(step, obstacle=why)
         elif isinstance(channel, Derived) and not channel.closed:
-            why = owners.get(name, "")
             if channel.definition.lease is not None or channel.envelope.author or channel.outer:
                 why = "it is not kept, or is another's"
             found[name] = replace(_describe(context, channel), obstacle=why)

@@ -11,14 +11,13 @@ reported when that supplier or its parent closes, or when a program reads the ga
 """
 
 from collections.abc import Iterable, Sequence
-from functools import cache, partial, reduce
+from functools import reduce
 
 from activebroker.core.errors import Cause
 from activebroker.core.timeouts import CHANNEL_DRAIN_TIMEOUT, ORDER_TIMEOUT, REPORT_TIMEOUT
 from activebroker.directory.pushdown.pushdown import Pushdown
 from activebroker.directory.requests.context import DirectoryContext
 from activebroker.directory.requests.hops import lineage, roots_above
-from activebroker.directory.requests.pipeline_steps import owners
 from activebroker.directory.requests.steps import Attempt, Calls, Change
 from activebroker.directory.streams import gaps
 from activebroker.directory.streams.announcements import excuse
@@ -33,7 +32,6 @@ from activebroker.protocol.watermarks import ReportBehind
 
 def closing_with(context: DirectoryContext, top: Channel) -> dict[Channel, None]:
     """Return all channels that end when `top` is closed, including `top`."""
-    pipelines = cache(partial(owners, context))
     ahead, found = [top], {top: None}
     for channel in ahead:
         steps: Sequence[Derived] = ()
@@ -41,7 +39,7 @@ def closing_with(context: DirectoryContext, top: Channel) -> dict[Channel, None]
             whole, steps = channel.whole, channel.whole.steps
             is_one = isinstance(channel, JoinBranch) and channel is not top
             others = [each for each in whole.heads if each not in found] if is_one else []
-            if others and (_may_matter(whole, others) or whole.name in pipelines()):
+            if others and (_may_matter(whole, others) or context.pipelines.owner(whole.name)):
                 continue
         for step in (*steps, *context.graph.children(channel)):
             if not (step.closed or step in found):

@@ -17,6 +17,7 @@ from activebroker.core.timeouts import (
 from activebroker.directory.records.format import ERA, STREAMS, Expectation
 from activebroker.directory.records.recorder import Recorder, stored_number
 from activebroker.directory.records.records import DirectoryRecords
+from activebroker.directory.requests.pipeline_steps import PipelineIndex
 from activebroker.directory.requests.rosters import Rosters
 from activebroker.directory.topology.channels import Derived, Made
 from activebroker.directory.topology.graph import Graph
@@ -65,6 +66,7 @@ class DirectoryContext:
         self.graph = Graph(max(outside.era, stored_number(self.records, STREAMS)))
         self.previous_era = stored_number(self.records, ERA)  # of the start before this one
         self.recorder = Recorder(self.graph, self.records, me.name)
+        self.pipelines = PipelineIndex(self.records)
         self.members: dict[str, Member] = {me.name: me}
         self.rosters = Rosters(me.name, outside.tell)
         self.reports: dict[str, dict[CallBody, Any]] = {}  # by member; see `requests/polls.py`

@@ -1,11 +1,9 @@
-"""Finds the pipeline to which a step belongs."""
-
-from collections.abc import Iterator
+"""Finds a pipeline's revisions, and the pipeline of a step, without reading all revisions."""
 
 from msgspec import Struct
 
 from activebroker.core.decoding import decode
-from activebroker.directory.requests.context import DirectoryContext
+from activebroker.directory.records.records import DirectoryRecords
 from activebroker.protocol.pipelines import REVISION
 
 
@@ -21,22 +19,46 @@ class _Outline(Struct):
     tables: tuple[str, ...] = ()
 
 
-def owners(context: DirectoryContext) -> dict[str, str]:
-    """By step and table, the pipeline whose last revision has it."""
-    found: dict[str, str] = {}
-    for pipeline, outline in _outlines(context):
-        found |= dict.fromkeys([*(each.name for each in outline.steps), *outline.tables], pipeline)
-    return found
+class PipelineIndex:
+    """Mirrors the stored revisions. Call `note` whenever one is stored or deleted."""
 
+    def __init__(self, records: DirectoryRecords) -> None:
+        self.numbers: dict[str, list[int]] = {}  # by pipeline, ascending
+        self._records = records
+        self._latest: dict[str, _Outline] = {}
+        # By name: the pipelines whose last revision has it; for a step, each with `Step.serial`.
+        self._steps: dict[str, dict[str, str]] = {}
+        self._tables: dict[str, dict[str, str]] = {}
+        for name in records.of(REVISION, ""):
+            pipeline, _, number = name.rpartition(" ")
+            self.numbers.setdefault(pipeline, []).append(int(number))
+        for pipeline, numbers in list(self.numbers.items()):
+            self.note(pipeline, numbers[0])
 
-def serial_steps(context: DirectoryContext) -> dict[str, str]:
-    """The steps that their pipelines could not divide, each with the reason."""
-    steps = (step for _, outline in _outlines(context) for step in outline.steps)
-    return {step.name: step.serial for step in steps if step.serial}
+    def note(self, pipeline: str, number: int) -> None:
+        stored, known = self._records.of(REVISION, ""), {*self.numbers.pop(pipeline, ()), number}
+        for index, name, _ in self._entries(self._latest.pop(pipeline, _Outline())):
+            index.get(name, {}).pop(pipeline, None)
+            if not index.get(name):
+                index.pop(name, None)
+        if numbers := sorted(each for each in known if f"{pipeline} {each}" in stored):
+            outline = decode(stored[f"{pipeline} {numbers[-1]}"], type=_Outline)
+            self.numbers[pipeline], self._latest[pipeline] = numbers, outline
+            for index, name, serial in self._entries(outline):
+                index.setdefault(name, {})[pipeline] = serial
 
+    def _entries(self, outline: _Outline) -> list[tuple[dict[str, dict[str, str]], str, str]]:
+        steps = [(self._steps, each.name, each.serial) for each in outline.steps]
+        return steps + [(self._tables, each, "") for each in outline.tables]
 
-def _outlines(context: DirectoryContext) -> Iterator[tuple[str, _Outline]]:
-    records = context.records.of(REVISION, "")
-    ordered = sorted(records, key=lambda name: int(name.rpartition(" ")[2]))
-    for pipeline, record in {name.rpartition(" ")[0]: name for name in ordered}.items():
-        yield pipeline, decode(records[record], type=_Outline)
+    def owner(self, name: str) -> str:
+        """The pipeline whose last revision has a step or table; empty if there is none."""
+        return next(reversed(self._steps.get(name) or self._tables.get(name) or [""]))
+
+    def rival(self, step: str, pipeline: str) -> str:
+        """Another pipeline that has a step; empty if there is none."""
+        return next((each for each in self._steps.get(step, ()) if each != pipeline), "")
+
+    def why_serial(self, step: str) -> str:
+        """Why its pipeline could not divide a step; empty if it could."""
+        return next(filter(None, self._steps.get(step, {}).values()), "")

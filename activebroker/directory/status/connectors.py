@@ -1,6 +1,6 @@
 """The status of sources and sinks: the directory's topology, with what their nodes report."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any
 
@@ -70,6 +70,11 @@ class ConnectorReports:
             return nodes[at].connectors.get(id) if at in nodes else None
 
         return [self._whole(each, reported) for each in self._open()]
+
+    def at_urls(self, urls: Collection[str]) -> list[ConnectorStatus]:
+        """The open connectors with one of these URLs, without what their nodes know."""
+        specs = ((e, e.stored.spec if isinstance(e, AddedSource) else e.spec) for e in self._open())
+        return [self._whole(each, lambda *_: None) for each, spec in specs if spec.url in urls]
 
     def _open(self) -> list[AddedSource | Sink]:
         """Return the sources and the open sinks. A divided sink is represented by its first

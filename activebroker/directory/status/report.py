@@ -1,7 +1,7 @@
 """What `fabric.status()` returns: the directory's topology, with every node's own counters."""
 
 import heapq
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from msgspec import UNSET, structs
@@ -17,7 +17,6 @@ from activebroker.directory.pushdown.demand import fields_sent, wants, why_no_le
 from activebroker.directory.recovery.missed_input import unretained
 from activebroker.directory.requests.context import DirectoryContext, Done
 from activebroker.directory.requests.ledgers import ledger_of
-from activebroker.directory.requests.pipeline_steps import owners, serial_steps
 from activebroker.directory.requests.polls import poll
 from activebroker.directory.requests.steps import Attempt, Change, in_groups
 from activebroker.directory.status.move_stories import Stories
@@ -73,7 +72,6 @@ def channel_rows(
     node can do other work.
     """
     graph, rows = context.graph, list[ChannelStatus]()
-    pipelines, serial = owners(context), serial_steps(context)
     hosts = context.me, *context.living_registrars
     other = next((each for each in (caller, *context.members) if each not in hosts), caller)
     for group in in_groups(graph.channels.values()):
@@ -85,8 +83,9 @@ def channel_rows(
                 row = structs.replace(
                     row, waits=waits.get(name, row.waits), pushed_keys=keys.get(name, "")
                 )
-            if name in pipelines:
-                row = structs.replace(row, pipeline=pipelines[name], serial=serial.get(name, ""))
+            if pipeline := context.pipelines.owner(name):
+                serial = context.pipelines.why_serial(name)
+                row = structs.replace(row, pipeline=pipeline, serial=serial)
             if (
                 isinstance(channel, Derived)
                 and channel.placement.is_automatic
@@ -142,6 +141,15 @@ def report(
 
     for name in names:
         poll(context, name, ReportNode(), answered(name))
+
+
+def excerpt(context: DirectoryContext, filters: Collection[str]) -> Status:
+    """Return a status with only the members, and the filters of these names that no pipeline
+    has."""
+    members = [_member(each) for name, each in context.members.items() if name != REGISTRAR]
+    loose = (e for e in context.graph.derived if filters and not context.pipelines.owner(e.name))
+    channels = [_channel(context, each) for each in loose if each.envelope.name in filters]
+    return Status(members, channels, [], [], {})
 
 
 def view_of(context: DirectoryContext, invited: Invited, caller: str) -> Status:

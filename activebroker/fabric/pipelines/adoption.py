@@ -28,7 +28,9 @@ class Adoption:
         look_up: Callable[[list[str]], Mapping[str, Running]],
     ) -> None:
         self._membership, self._steps, self._look_up = membership, steps, look_up
-        self._status, self._running = membership.status(), info.running
+        filters = (e.step.envelope.name for e in steps if e.step.envelope)
+        urls = (e.step.connector.url for e in steps if e.step.connector)
+        self._status, self._running = membership.excerpt(sorted({*filters, *urls})), info.running
         self._earlier = {each.name for each in info.last.steps} if info.last else set()
         self._divided = {e.step.shard.whole for e in info.running.values() if e.step.shard}
         self._rivals: set[str] = set()  # kept filters that differ from a step in code or name
@@ -96,8 +98,9 @@ class Adoption:
         return found
 
     def _rival_above(self, step: Step) -> str:
-        parents = {each.name: each.parent for each in self._status.channels}
-        rivals = self._rivals - {each.step.name for each in self._steps}
+        if not (rivals := self._rivals - {each.step.name for each in self._steps}):
+            return ""
+        parents = {each.name: each.parent for each in self._membership.status().channels}
         name = step.parents[0]
         while name and name not in rivals:
             name = parents.pop(name, None) or ""

@@ -495,7 +495,7 @@ def _inputs(fabric: Target, recorder: RecordingFabric, info: PipelineInfo) -> It
 
 
 def _broker(fabric: Target) -> str:
-    return min(str(each["name"]) for each in fabric.status()["members"] if each["broker"])
+    return min(each.name for each in fabric._membership.excerpt().members if each.broker)
 
 
 def _submit(

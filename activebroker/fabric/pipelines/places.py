@@ -38,4 +38,4 @@ def is_away(membership: Membership, name: str) -> bool:
 
 
 def _brokers(membership: Membership) -> list[str]:
-    return [each.name for each in membership.status().members if each.broker or each.pool]
+    return [each.name for each in membership.excerpt().members if each.broker or each.pool]

@@ -75,7 +75,6 @@ class Target(Protocol):
     def channel(
         self, name: str, type: Any = ..., *, routing: Any = ..., order: Any = ...
     ) -> Channel: ...
-    def status(self) -> dict[str, Any]: ...
 
 
 @dataclass(slots=True)
@@ -188,7 +187,7 @@ class RecordingFabric:
         self.node = self._real.node
         # Without a broker, sources and sinks run in this process.
         self.is_alone = placeless or not (
-            self._real.address or any(each["broker"] for each in fabric.status()["members"])
+            self._real.address or any(each.broker for each in self._real.excerpt().members)
         )
 
     def __getattr__(self, name: str) -> NoReturn:

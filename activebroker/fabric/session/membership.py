@@ -186,6 +186,11 @@ class Membership:
         status: Status = self.request(ReportStatus(), timeout)
         return status
 
+    def excerpt(self, like: Iterable[str] = ()) -> Status:
+        """Return a part of the status that is cheap in a large fabric: see `ReportStatus`."""
+        status: Status = self.request(ReportStatus(tuple(like)))
+        return status
+
     @property
     def signing_key(self) -> bytes:
         return self._host.signing_key
