@@ -49,6 +49,7 @@ DISTANT_TIMEOUT = 5.0  # for a report, or a late heartbeat, over a link that may
 #: members leave and rejoin, which counts against no filter.
 LOST_AFTER = 10.0  # of silence before a peer is declared dead
 SUSPICION_LEAD = 3.0  # before that, a consumer's absence is stored
+LINK_WARNING = 5.0  # without a direct way between two members, before the status says so
 QUIET_AFTER = 1.5  # of silence before a peer is probed; more than a heartbeat interval
 #: Copies of the directory that are only partitioned keep all state meanwhile.
 MAJORITY_TIMEOUT = 600.0  # that a voter waits for a majority

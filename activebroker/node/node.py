@@ -12,7 +12,7 @@ from typing import Any, assert_never
 
 from activebroker.core.errors import ProtocolError
 from activebroker.core.names import member_of
-from activebroker.core.timeouts import HEARTBEAT
+from activebroker.core.timeouts import HEARTBEAT, LINK_WARNING
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import EventType, TypeRegistry, describe
 from activebroker.matching import Chunk
@@ -158,6 +158,7 @@ class Node(Components):
         self.calls = CallTracker(context, self.peers)
         self.detector = FailureDetector(context, self.peers)
         self.forwarding = Forwarding(self.peers, self._hub)
+        context.cut_from = self._cut_from
         self._ticking = False
         self.plane = Plane(context)
         self.throttle = Throttle(self.plane, self.peers.links)
@@ -514,6 +515,10 @@ class Node(Components):
 
     def _hub(self) -> Member | None:
         return self.peers.members.get(self.context.directory)
+
+    def _cut_from(self) -> tuple[str, ...]:
+        detours, before = self.forwarding.hops.detours.items(), self.context.now - LINK_WARNING
+        return tuple(peer for peer, each in detours if each.since < before)
 
     def _lose(self, peer: str) -> None:
         peer_loss.lose(self, peer)

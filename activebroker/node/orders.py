@@ -378,7 +378,8 @@ class Orders:
                     found = replace(found, contacts=port.rows(now), refusals=port.refusals(now))
                 if (clock := self._context.wall_clock) is not None:
                     found = replace(found, clock=clock())
-                return replace(found, connectors=dict(self.connectors.activities))
+                activities, cut = dict(self.connectors.activities), self._context.cut_from()
+                return replace(found, connectors=activities, cut_from=cut)
             case ReportTraffic():
                 return self._meter.report(
                     order, self._stages.cpu_seconds + self._context.cpu_seconds

@@ -55,6 +55,8 @@ class Finding(msgspec.Struct, frozen=True):
         A filter, log, source, sink or pool does not run.
     `no_answer`, `data_directory`, `no_majority`
         A process hangs; a broker is absent or cannot store changes; no majority of them works.
+    `link_down`
+        A broker and another process have not reached each other directly for 5 s.
     `not_finalized`, `other_versions`
         An upgrade is not finalised; a filter runs with other versions of its packages.
     """
@@ -145,6 +147,23 @@ def _brokers(look: Look) -> Iterator[Finding]:
         remedy = "Finalise it once you will not go back." if is_ready else "Upgrade all brokers."
         text, command = "The upgrade is not finalised.", look.command("finalize") * is_ready
         yield Finding("not_finalized", "warning", "", "", text, remedy, command)
+
+
+def _links(look: Look) -> Iterator[Finding]:
+    status = look.status
+    members = {e.name: e for e in status.members if not status.nodes[e.name].error}
+    cuts = ((name, peer) for name in members for peer in status.nodes[name].cut_from)
+    for pair in sorted({tuple(sorted(cut)) for cut in cuts if cut[1] in members}):
+        one, other = sorted((members[name] for name in pair), key=lambda each: not each.broker)
+        if not one.broker:
+            continue  # programs need not be able to dial each other
+        effect = "Another broker forwards between them."
+        if {*pair} <= {*status.registrars}:
+            effect = "Both have a copy of the directory, so the fabric stops if the third one dies."
+        text = f"{one.name!r} and {other.name!r} do not reach each other. {effect}"
+        places = " and ".join(each.address for each in (one, other) if each.address)
+        remedy = f"Check the network and the firewalls{f' for {places}' * bool(places)}."
+        yield Finding("link_down", "warning", other.name, "", text, remedy)
 
 
 def _filters(look: Look) -> Iterator[Finding]:
@@ -317,6 +336,7 @@ def _tokens(look: Look) -> Iterator[Finding]:
 
 CHECKS: tuple[Callable[[Look], Iterator[Finding]], ...] = (
     _brokers,
+    _links,
     _filters,
     _tokens,
     _refusals,

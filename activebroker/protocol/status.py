@@ -78,6 +78,7 @@ class StageStatus(msgspec.Struct, frozen=True, gc=False):
     state_cache_hits: int = 0  # of those, the ones that needed no state store
     migration: tuple[int, int] | None = None  # ahead of a change: the keys so far, and all
     wrong_clocks: tuple[SupplierClock, ...] = ()  # the first 100
+    is_unsettled: bool = False  # its checkpoint, or a subscriber's, has yet to cover what it did
 
 
 class PartStatus(msgspec.Struct, frozen=True):
@@ -211,6 +212,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     # Its wall clock, in seconds since 1970. The directory replaces that by the offset.
     clock: float | msgspec.UnsetType = msgspec.UNSET
     clock_offset: float | None = None  # seconds by which it is ahead of the brokers' median
+    cut_from: tuple[str, ...] = ()  # the members that it has not reached directly for a while
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -357,7 +359,8 @@ class EndedMove(msgspec.Struct, frozen=True):
 _REMEDIES = {
     "behind": "behind. Its data directory has not stored the latest changes for several seconds: "
     "check its disk, its load and its link to the other brokers.",
-    "absent": "absent. Start it again with its data directory, or start another broker with one.",
+    "absent": "absent: stopped, or cut off from the other brokers. If it runs, repair its network. "
+    "Otherwise start it with its data directory, or start another broker with one.",
     "failing": "failing.",
 }
 

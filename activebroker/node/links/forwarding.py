@@ -122,7 +122,7 @@ class Forwarding:
                 _check(parcel, frame)
                 self.hops.learn(parcel, source, now)
                 if parcel.target != self._me.name:
-                    self._pass_on(parcel, frame.buffers, now)
+                    self._pass_on(parcel, frame.buffers, source, now)
                 elif parcel.origin != self._me.name:
                     try:
                         return handle(self._opened(parcel, frame.buffers, now), now)
@@ -176,7 +176,7 @@ class Forwarding:
             for piece in _cut(Parcel(me.name, peer, head, is_letter), buffers):
                 trunk.put(*piece)
 
-    def _pass_on(self, parcel: Parcel, buffers: Buffers, now: float) -> None:
+    def _pass_on(self, parcel: Parcel, buffers: Buffers, source: str, now: float) -> None:
         me, members, hub = self._me, self._peers.members, self.hops.hub()
         if not me.is_broker or hub is None or parcel.hops >= MOST_HOPS:
             return
@@ -190,6 +190,8 @@ class Forwarding:
         is_there = target is not None and not self._peers.was_lost(target)
         address = target.address_for(me) if target and is_there else None
         hop = self.hops.to(target.name if target else parcel.target, address)
+        if hop[0] == source == hub.name and target is not None and target.site:
+            hop = target.site, None  # the hub does not reach that gateway
         onward = replace(parcel, hops=parcel.hops + 1)
         # A view would keep all that came with it in memory.
         self._held += self._trunk(hop, now).put(onward, [bytes(each) for each in buffers])

@@ -2,19 +2,32 @@
 
 The hub is the broker at which the directory runs now. Every process has a connection to it, or to
 a gateway that has. So there is always a way: up to the hub, and down from there.
+
+If a direct way is silent, a *detour* replaces it until the peer answers directly again. The detour
+leads through the hub, or, if the hub itself is silent, through any broker that answers. The peer
+sends its own frames back the way that it got these.
 """
 
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from activebroker.node.links.peers import Peers
 from activebroker.protocol.parcel import Parcel
 from activebroker.protocol.specs import REGISTRAR, Member
 
-DETOUR_AFTER = 2.0  # seconds without a first frame from a peer
+DETOUR_AFTER = 2.0  # seconds without a first frame from a peer, or without the hub
+SILENT_AFTER = 3.0  # seconds without a further frame; a busy peer may miss one heartbeat
 CHANGE_AFTER = 3.0  # seconds without the directory, before the zone's next gateway is tried
+LONGEST = 60.0  # seconds between direct attempts, and of a detour to a process that does not join
 MOST_SEEN = 16_384
 
 Hop = tuple[str, str | None]  # a neighbour, and where to dial it
+
+
+class Detour(NamedTuple):
+    since: float
+    due: float  # the next direct attempt
+    via: Hop | None = None  # None: the hub
 
 
 class NextHops:
@@ -23,7 +36,7 @@ class NextHops:
     def __init__(self, peers: Peers, hub: Callable[[], Member | None]) -> None:
         self.gateway: Member | None = None  # of a process that has joined through one
         self.seen: dict[str, str] = {}  # through whom each device, or stranger, was last heard
-        self.detours: dict[str, tuple[float, float]] = {}  # since when; the next direct attempt
+        self.detours: dict[str, Detour] = {}
         self._direct: dict[str, float] = {}  # when a detour has ended
         # Restarted gateways that forward already. Their join may wait for an answer of their site.
         self._joining: set[str] = set()
@@ -36,6 +49,10 @@ class NextHops:
         A letter of this node is not sent by way of the hub unless its receiver is behind a gateway,
         since letters serve to find the hub.
         """
+        hop = self._usual(peer, address, is_letter)
+        return (detour.via or hop) if (detour := self.detours.get(hop[0])) else hop
+
+    def _usual(self, peer: str, address: str | None, is_letter: bool) -> Hop:
         me, member = self._me, self._peers.members.get(peer)
         if self.gateway is not None:
             if member is not None and member.via == me.via and self._reaches(member):
@@ -72,8 +89,35 @@ class NextHops:
             self.seen[origin] = me.name
         if len(self.seen) > MOST_SEEN:
             del self.seen[next(iter(self.seen))]
-        if parcel.hops and parcel.target == me.name:
+        if not parcel.hops or parcel.target != me.name:
+            return
+        hub, relay = self.hub(), self._peers.members.get(source)
+        if hub is None or hub.name != me.name:
             self._detour(origin, now)
+        elif parcel.hops == 1 and relay is not None and relay.is_broker and not relay.site:
+            self._go_around(origin, relay, now)
+
+    def offer(self, broker: Member, now: float) -> bool:
+        """Route to the silent hub through a broker that has just answered, unless another one is
+        still being tried. Returns whether the way has changed."""
+        hub = self.hub()
+        if hub is None or self.gateway is not None or hub.name in (self._me.name, broker.name):
+            return False
+        if broker.site or self._is_beside(hub):
+            return False
+        detour = self.detours.get(hub.name)
+        if detour and detour.via and now - self._changed_at < CHANGE_AFTER:
+            return False
+        if is_changed := self._go_around(hub.name, broker, now):
+            self._changed_at = now
+        return is_changed
+
+    def _go_around(self, peer: str, broker: Member, now: float) -> bool:
+        detour, via = self.detours.get(peer), (broker.name, broker.address_for(self._me))
+        if self._has_just_answered(peer, now) or (detour and detour.via == via):
+            return False
+        self.detours[peer] = detour._replace(via=via) if detour else Detour(now, now, via)
+        return True
 
     def reached(self, peer: str, now: float) -> None:
         """End the detour to a peer that has answered directly."""
@@ -83,6 +127,8 @@ class NextHops:
     def forget(self, peer: str) -> None:
         self.detours.pop(peer, None)
         self._direct.pop(peer, None)
+        for name in [n for n, each in self.detours.items() if each.via and each.via[0] == peer]:
+            del self.detours[name]
         self._joining.discard(peer)
         if self._me.gateway:  # the hub may have seen its successor
             self.seen.pop(peer, None)
@@ -91,14 +137,21 @@ class NextHops:
         """Give up the ways on which nothing is heard. Yields the peers to try directly again."""
         peers = self._peers
         for peer, link in peers.links.items():
-            is_untried = link.only_multicast or not link.peer_incarnation
-            is_unheard = is_untried and now - link.heard_at > DETOUR_AFTER
+            if link.only_multicast or not link.peer_incarnation:
+                is_unheard = now - link.heard_at > DETOUR_AFTER
+            else:
+                is_unheard = now - link.heard_at > SILENT_AFTER and self._may_be_cut(peer, now)
             if is_unheard and self._detour(peer, now):
                 link.greet()
-        for peer, (since, due) in self.detours.items():
-            if now >= due and peer in peers.members:
-                self.detours[peer] = since, now + max(now - since, DETOUR_AFTER)
-                yield peer, peers.members[peer].address
+        hub = self.hub() if self.detours else None
+        for peer, detour in list(self.detours.items()):
+            member = hub if hub is not None and hub.name == peer else peers.members.get(peer)
+            if member is None and now - detour.since > LONGEST:
+                del self.detours[peer]
+            elif member is not None and now >= detour.due:
+                due = now + min(max(now - detour.since, DETOUR_AFTER), LONGEST)
+                self.detours[peer] = detour._replace(due=due)
+                yield peer, member.address_for(self._me)
         if self.gateway is None or not peers.is_overdue(directory, now):
             return
         waited = now - max(self._changed_at, peers.links[directory].heard_at)
@@ -120,7 +173,20 @@ class NextHops:
             return False
         if member.site != me.site or not self._reaches(member):
             return False
-        if peer in self._direct and now - self._direct[peer] < DETOUR_AFTER:
-            return False  # parcels were still on their way
-        self.detours[peer] = now, now
+        if self._has_just_answered(peer, now):
+            return False
+        self.detours[peer] = Detour(now, now)
         return True
+
+    def _has_just_answered(self, peer: str, now: float) -> bool:
+        """Whether a detour has just ended, so that its parcels may still be on their way."""
+        return peer in self._direct and now - self._direct[peer] < DETOUR_AFTER
+
+    def _may_be_cut(self, peer: str, now: float) -> bool:
+        """Whether a network may be why a peer is overdue."""
+        member = self._peers.members.get(peer)
+        is_far = member is not None and not self._is_beside(member)
+        return is_far and self._peers.is_overdue(peer, now)
+
+    def _is_beside(self, member: Member) -> bool:
+        return member.machine == self._me.machine != 0

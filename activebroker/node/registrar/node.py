@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from activebroker.core.errors import ProtocolError
 from activebroker.core.limits import REPLICAS
 from activebroker.core.names import member_of
-from activebroker.core.timeouts import LOST_AFTER, MAJORITY_TIMEOUT
+from activebroker.core.timeouts import LINK_WARNING, LOST_AFTER, MAJORITY_TIMEOUT
 from activebroker.directory.recovery.quarantine import Budget
 from activebroker.events import TypeRegistry
 from activebroker.node.data_directory.blobs import BlobTable
@@ -32,6 +32,7 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.node.links.link import HEARTBEAT_EVERY
+from activebroker.node.links.next_hops import DETOUR_AFTER
 from activebroker.node.node import Node
 from activebroker.node.registrar.machine import NEWS, News, Output, Registrar
 from activebroker.node.registrar.messages import (
@@ -58,6 +59,7 @@ from activebroker.replication.raft import BEAT, Received, Send
 log = logging.getLogger(__name__)
 QUIET = HEARTBEAT_EVERY + 2 * BEAT  # seconds without the leader before other brokers are asked
 ASKED = 5  # of them
+PROBE_EVERY = 2.0  # seconds between a follower's letters to the other
 RESTARTED = 3.0  # instead of that, where a voter is back and the fabric has data directories
 LONGEST_STALL = 60.0  # seconds that a member waits for a registrar whose brokers are seen to live
 DATA = frozenset((BatchPublished, BatchConsumed, WorkDone))
@@ -94,6 +96,7 @@ class ReplicatedNode(Node):
         self.alive: Container[str] = ()  # see `Transport`
         self._hung_up: set[str] = set()  # voters, since the registrar was heard
         self._me = me
+        self._contact = contact or me  # the only broker that it knows until it has joined
         self._inputs: deque[Input] = deque()  # for the node itself
         self._effects: list[Effect] = []
         self._heard: dict[str, None] = {}  # peers, since the last beat
@@ -101,7 +104,8 @@ class ReplicatedNode(Node):
         self._now = 0.0
         self._heard_at: float | None = None  # the registrar
         self._majority_at = -math.inf  # when most voters were last known to live
-        self._warned_at = 0.0
+        self._warned_at = self._probed_at = 0.0
+        self._followers: dict[str, float] = {}  # the others, and when each was last heard
         self._beats = False
         self._holds_out = True  # no voter seems to have been started anew
 
@@ -261,7 +265,7 @@ class ReplicatedNode(Node):
             return list(dict.fromkeys([self.known.leader, gateway]))
         brokers = [each for each in self.peers.members.values() if each.is_broker and not each.site]
         brokers.sort(key=lambda each: each.name not in self.known.voters)
-        return list(dict.fromkeys([self.known.leader, *brokers[:ASKED]]))
+        return list(dict.fromkeys([self.known.leader, *(brokers[:ASKED] or [self._contact])]))
 
     def _hear(self, news: FromRegistrar) -> None:
         """Note the leader and voters that a letter names, and queue its frames for the node."""
@@ -279,6 +283,14 @@ class ReplicatedNode(Node):
                 self._hung_up.clear()
             self._inputs.append(FrameArrived(head, buffers, REGISTRAR))
 
+    def _try_through(self, broker: Member) -> None:
+        """Reach the leader through a broker that has named it, if the registrar stays silent."""
+        if self.silence > DETOUR_AFTER and self.forwarding.hops.offer(broker, self._now):
+            self.forwarding.is_used = True
+            if REGISTRAR in self.peers.links:
+                self.peers.greet(REGISTRAR, self._now)
+                self._take([*self.peers.flush(self._now)])
+
     def _read(self, letter: RegistrarLetter, buffers: Sequence[Any]) -> None:
         sender, body = letter.sender, letter.body
         if member_of(sender.name) and (sender.is_broker or not isinstance(body, ToRegistrar)):
@@ -289,6 +301,8 @@ class ReplicatedNode(Node):
             raise ProtocolError(f"{sender.name!r} is an invited member, and sent {what}.")
         if self.orphaned and not isinstance(body, FromRegistrar):
             return
+        if sender.name in self._followers:
+            self._followers[sender.name] = self._now
         if QUIET < self.silence < MAJORITY_TIMEOUT:
             self._hope_for(sender, body)
         if letter.fabric != self.fabric and letter.fabric and self.fabric:
@@ -304,6 +318,8 @@ class ReplicatedNode(Node):
             if sender.is_broker or not self.known.term:
                 self.fabric = self.fabric or letter.fabric
                 self._hear(body)
+                if sender.is_broker and _is_hearsay(body):
+                    self._try_through(sender)
         elif letter.to == self._me.incarnation and self._me.replica:
             self.replica.transfer.arrived(sender, letter.blocks, buffers)
             self._from_replica(sender, body)
@@ -425,6 +441,7 @@ class ReplicatedNode(Node):
             for peer in sorted(self._hung_up):
                 self._propose("hung up", peer)
             self._hung_up.clear()
+        self._probe()
         heard, self._heard = self._heard, {}
         for peer in heard:
             self._propose("heard", peer, urgent=False)
@@ -437,6 +454,24 @@ class ReplicatedNode(Node):
                 ", ".join(repr(each.name) for each in self.replica.raft.journal.voters()),
                 self.silence,
             )
+
+    def _probe(self) -> None:
+        """Write to the other followers. Raft uses the way between them only for an election, so
+        nobody would else know that it has failed, and that the leader must not die."""
+        if self._now - self._probed_at < PROBE_EVERY:
+            return
+        self._probed_at, known = self._now, self.known
+        follows = not (self.leads or self.is_cut_off)
+        voters = self.replica.raft.journal.voters() if follows else ()
+        others = [each for each in voters if each.name not in (self.name, known.leader.name)]
+        self._followers = {e.name: self._followers.get(e.name, self._now) for e in others}
+        for each in others:
+            self._post(each, known)
+
+    def _cut_from(self) -> tuple[str, ...]:
+        before = self._now - PROBE_EVERY - LINK_WARNING
+        silent = (name for name, at in self._followers.items() if at < before and self.is_voter)
+        return tuple(dict.fromkeys((*super()._cut_from(), *silent)))
 
     def _sees_off(self, peer: str) -> bool:
         return (led := self.replica.led) is not None and led.sees_off(peer) and not self.orphaned
