@@ -28,7 +28,7 @@ from enum import Enum
 from functools import reduce
 from operator import or_
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 from weakref import WeakSet
 
 import cloudpickle
@@ -36,7 +36,7 @@ import msgspec
 from cloudpickle import cloudpickle as internals
 
 from activebroker.core import annotated
-from activebroker.pickling import sentinels
+from activebroker.pickling import sentinels, type_forms
 from activebroker.pickling.decorators import REDUCERS, Cached, reduce_function
 from activebroker.pickling.enums import mended_enum
 from activebroker.pickling.event_classes import mended, reduce_meta
@@ -54,7 +54,7 @@ from predicate_extract.inspection import LAZY, finish_imports, globals_of
 from predicate_extract.shapes import shape_of
 
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
-_NAMED = (type, FunctionType, Cached, TypeVar)  # what may be pickled as a name in a module
+_NAMED = (type, FunctionType, Cached, *type_forms.FORMS)  # may be pickled as a name in a module
 _HOOKS = {"enqueue", "key", "snapshot", "restore", "<lambda>"}  # which no user's code need name
 LOOKED_AT = (*_NAMED, ModuleType)
 # Every pickle of code names a dozen of these, and they never travel.
@@ -229,11 +229,13 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """
 
     for_digest = False  # its pickles are only compared
+    has_annotations = True  # those of classes, too
 
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
         # One dict: cloudpickle's ChainMap is slow to ask.
         theirs = reduce(or_, reversed(cloudpickle.Pickler.dispatch_table.maps))
         ours: dict[type, Any] = {CodeType: _reduce_code, msgspec.Meta: reduce_meta}
+        ours |= type_forms.REDUCERS
         ours |= _of_ray(self.for_digest) | ({LAZY: _refuse_import} if LAZY else {})
         self.dispatch_table = theirs | REDUCERS | sentinels.REDUCERS | annotated.REDUCERS | ours
         super().__init__(file, protocol=5)
@@ -277,7 +279,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, FunctionType):
             annotated.make_readable(value)
             globals_of(value)  # cloudpickle reads them
-            reduced = reduce_function(value)
+            reduced = reduce_function(value) or type_forms.reduce_annotate(value)
+        elif isinstance(value, type_forms.FORMS):
+            reduced = type_forms.reduce_form(value)
         elif isinstance(value, type):
             _ = value.__doc__  # a dataclass makes it when it is first read, which alters its digest
         if reduced is not None:
@@ -292,6 +296,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, type) and isinstance(reduced, tuple):
             if issubclass(value, Enum):
                 return mended_enum(value, reduced, self.for_digest)
+            own = vars(value)  # cloudpickle drops annotations that nothing has read yet
+            is_unread = own.get("__annotate_func__") and "__annotations_cache__" not in own
+            if is_unread and self.has_annotations and len(reduced) == 6:
+                reduced[2][0]["__annotations__"] = annotated.own_annotations(value)
             return mended(value, reduced)
         return reduced
 
@@ -309,6 +317,8 @@ class LocalPickler(Pickler):
 
 class _Finder(Pickler):
     """Collects the classes and functions to which a value refers. Its pickle is discarded."""
+
+    has_annotations = False
 
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
         super().__init__(file, afterwards)

@@ -27,6 +27,9 @@ PUBLIC = (
     "ray_deploy:",
 )
 INTERNAL = {
+    "#alias": "activebroker.pickling.type_forms:_alias",
+    "#alias_value": "activebroker.pickling.type_forms:_define",
+    "#annotations": "activebroker.pickling.type_forms:_annotations",
     "#cached": "activebroker.pickling.decorators:_cache",
     "#computation": "activebroker.windows.computed:Computation",
     "#correlation": "activebroker.filters.correlation:Correlation",

@@ -209,8 +209,14 @@ def _resolved(
         return inner, (*own, *marks)
     if isinstance(annotation, typing.NewType):
         return _resolved(annotation.__supertype__, within, marks)
-    if type(annotation).__name__ == "TypeAliasType":
-        return _resolved(annotation.__value__, within, marks)
+    if type(alias := get_origin(annotation) or annotation).__name__ == "TypeAliasType":
+        names = (each.__name__ for each in alias.__type_params__)
+        given, value = dict(zip(names, get_args(annotation), strict=False)), alias.__value__
+        if isinstance(value, typing.TypeVar):
+            value = given.get(value.__name__, value)
+        elif given and (free := getattr(value, "__parameters__", ())):
+            value = value[tuple(given.get(each.__name__, each) for each in free)]
+        return _resolved(value, within, marks)
     return annotation, marks
 
 
