@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import tracemalloc
+from compression import zstd
 from pathlib import Path
 
 import pyarrow as pa
@@ -102,6 +103,20 @@ def test_damage_is_reported(tmp_path, name):
     make(path := tmp_path / name, range(10))
     append(path, b"and some junk")
     assert failure(path).cause == "damaged"
+
+
+@pytest.mark.parametrize("magic", [0x50, 0x51, 0x5F])
+def test_zstd_may_begin_with_any_skippable_frame(tmp_path, magic):
+    skipped = bytes([magic, 0x2A, 0x4D, 0x18, 3, 0, 0, 0]) + b"abc"
+    (path := tmp_path / "in.jsonl.zst").write_bytes(skipped + packed(lines(1, 2), path))
+    assert read(path).numbers == [1, 2]
+
+
+def test_zstd_may_have_a_long_window(tmp_path):
+    frame = bytearray((packer := zstd.ZstdCompressor()).compress(lines(1, 2)) + packer.flush())
+    frame[5] = (30 - 10) << 3  # the header's window descriptor: 1 GiB
+    (path := tmp_path / "in.jsonl.zst").write_bytes(frame)
+    assert read(path).numbers == [1, 2]
 
 
 def test_padding_after_gzip_is_no_damage(tmp_path):

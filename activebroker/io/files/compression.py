@@ -3,6 +3,7 @@
 import zlib
 from collections.abc import Callable
 from compression import zstd
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -10,6 +11,7 @@ import pyarrow as pa
 from activebroker.io.files.formats import Compression, Readable
 
 Read = Callable[[int], bytes]  # at most so many bytes; none at the end, which may be for now
+_LONG: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 31}  # for `zstd --long=31`
 _GZIP = 16 + zlib.MAX_WBITS
 _PIECE = 1 << 17
 
@@ -96,7 +98,8 @@ class _Members(Stream):
 
 def decompressed(raw: Read, compression: Readable) -> Stream:
     if compression == "zstd":
-        return _Members(raw, compression, zstd.ZstdDecompressor, zstd.ZstdError)
+        new = partial(zstd.ZstdDecompressor, options=_LONG)
+        return _Members(raw, compression, new, zstd.ZstdError)
     # Python can be built without these two modules.
     if compression == "bzip2":
         import bz2

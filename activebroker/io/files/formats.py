@@ -45,7 +45,7 @@ MAGIC = 16  # bytes that tell all of these apart
 _MAGICS: dict[bytes, Readable] = {
     b"\x1f\x8b": "gzip",
     b"\x28\xb5\x2f\xfd": "zstd",
-    b"\x50\x2a\x4d\x18": "zstd",  # a skippable frame, with which pzstd begins
+    **{b"%c\x2a\x4d\x18" % n: "zstd" for n in range(0x50, 0x60)},  # a skippable frame, as of pzstd
     b"\xfd7zXZ\x00": "xz",
     **{b"BZh%d1AY&SY" % level: "bzip2" for level in range(1, 10)},
     **{b"BZh%d\x17rE8P\x90" % level: "bzip2" for level in range(1, 10)},  # of no content
