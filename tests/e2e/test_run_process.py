@@ -212,6 +212,22 @@ def test_windows_over_two_files_are_whole_after_kills_and_ctrl_c():
     ]
 
 
+def test_a_kill_amid_the_results_of_a_short_sorted_run_costs_none():
+    write(count := 20_000)
+    Path("w.py").write_text(
+        "from activebroker.windows import *\nones = Aggregate(Tumbling(1), time='n', count=Count())"
+    )
+    out, arguments = Path("out.jsonl"), "w.py:ones --from in.jsonl --to out.jsonl --data d --final"
+    with running(*arguments.split()) as process:
+        until(lambda: out.exists() and out.stat().st_size, "it has begun")
+        process.kill()
+    with running(*arguments.split()) as process:
+        process.communicate(timeout=120)
+    starts = [json.loads(each)["start"] for each in out.read_text().splitlines()]
+    # Only a kill while the last window is closed may cost that one, and is then reported.
+    assert starts == list(range(count)) or (process.returncode and starts == list(range(count - 1)))
+
+
 def test_a_terminal_shows_progress():
     ours, theirs = pty.openpty()
     with running("f.py:odd", stderr=theirs) as process, open(ours, "rb", 0) as terminal:  # noqa: PTH123

@@ -114,7 +114,7 @@ class Execution:
         Raises ConnectorFailed if a source, the sink or the filter has failed for good.
         """
         self._interruption.defer()
-        if was_cut := self._saved.is_closing is True:
+        if was_cut := self._saved.is_closing is True:  # each later run says so too
             self._reporter.warn(
                 "An earlier run with --final ended while it closed the windows, so their results "
                 "may be missing. To get them, begin again with another --data directory."
@@ -127,6 +127,7 @@ class Execution:
                 self._pause()
             if self._job.data is None or not (error or self._is_interrupted):
                 self._finish()
+                self._saved.is_closing = was_cut or UNSET  # the summary stores that
             elif self._file is not None:
                 self._file.is_held = True
         except BrokenPipeError:
@@ -219,10 +220,13 @@ class Execution:
         return None
 
     def _work_off_sorted(self) -> None:
-        """Let the filter take its sorted input while a later run could still continue with it."""
+        """Let the filter take its sorted input, and the sink commit the results, while a later run
+        could still continue with them."""
         if self._has_all is not None and self._job.data is not None and self._job.is_aligned:
             self._has_all.set()
-            while self._has_waiting() and not (self._has_stopped or self._is_interrupted):
+            while self._has_waiting(or_results=True):
+                if self._has_stopped or self._is_interrupted:
+                    break
                 time.sleep(TICK)
                 self._look()
             self._has_all.clear()  # so that an interrupted run ends soon
@@ -244,7 +248,6 @@ class Execution:
                 self._sink.close(timeout=TICK)
         while self._look()["state"] != "finished":
             time.sleep(TICK)
-        self._saved.is_closing = UNSET  # the summary stores that
         if self._job.data is None and self._url.scheme == FILE and self._stdout is None:
             with suppress(OSError):  # nothing can resume, so nothing needs the sink's state
                 hidden(Path(self._url.path).expanduser().resolve(), "sink").unlink()
@@ -256,12 +259,13 @@ class Execution:
                 time.sleep(TICK)
                 self._look()
 
-    def _has_waiting(self) -> bool:
+    def _has_waiting(self, or_results: bool = False) -> bool:
         """Whether events wait in the filter. One that has resumed counts them in its first run."""
         stages = (e for node in self._fabric.status()["nodes"].values() for e in node["stages"])
         return any(
-            e["waiting_events"] or (e["channel"] == FILTER and not e["busy_seconds"])
+            e["waiting_events"] or not e["busy_seconds"] or (or_results and e["is_unsettled"])
             for e in stages
+            if e["channel"] == FILTER
         )
 
     def _pause(self) -> None:

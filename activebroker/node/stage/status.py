@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from activebroker.filters.event_time.placeholders import shown
 from activebroker.matching import Chunk
+from activebroker.node.stage.activity import StageTask
 from activebroker.node.stage.folds import FoldedStage
 from activebroker.node.stage.logs.log_processor import LogProcessor
 from activebroker.node.stage.processor import Processor
@@ -99,6 +100,7 @@ def _with_backlog(counted: StageStatus, stage: Processor) -> StageStatus:
         stall=stage.tables.waits or stage.order.stall,
         waiting_events=standing.waiting,
         wrong_clocks=standing.wrong_clocks,
+        is_unsettled=stage.checkpointer.is_pending or not stage.scheduler.allows(StageTask.SETTLE),
     )
 
 
