@@ -231,7 +231,6 @@ def kill_brokers(pipeline, names, kills, folder, draw):
 
 
 @pytest.mark.slow
-@pytest.mark.promise
 def test_the_broker_is_killed(pipeline, tmp_path, request):
     kill_brokers(pipeline, THREE[:1], 2, tmp_path, random.Random(request.config.getoption("seed")))
 

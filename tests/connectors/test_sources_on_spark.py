@@ -222,7 +222,7 @@ def test_a_scan_has_the_order_of_the_names(name, spark, tmp_path, monkeypatch):
 def test_no_task_reads_it_all(name, spark, tmp_path, monkeypatch):
     monkeypatch.setattr("activebroker.spark.connectors.sources.LARGE", 1 << 20)
     count, path = 0 if name == "empty" else 60_000, tmp_path / name
-    frame = pd.DataFrame({"number": range(count), "cents": 1, "note": "two\nlines " * 5})
+    frame = pd.DataFrame({"number": range(count), "cents": 1, "note": "two\nlines " * 20})
     frame["card"] = frame.number // 200
     {
         "a.csv": lambda: frame.to_csv(path, index=False),

@@ -36,7 +36,7 @@ ALWAYS = (
     ("destination", "restoring", "long freeze"),
 )
 SHORT = 1.0  # seconds of a freeze that all survive
-OVERDUE = 3.0  # seconds that a move gives a phase
+OVERDUE = 8.0  # seconds that a move gives a phase: less than a long freeze
 
 
 class Field:

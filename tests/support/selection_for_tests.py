@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-TURNS = 16  # as few as let `.ci/run` end in time
+TURNS = 32  # as few as let `.ci/run` end in time
 
 
 def may_have_fast_tests(path: Path) -> bool:

@@ -155,8 +155,8 @@ def check(
 
 
 def input_of(each: Tricky, frame: Any) -> Any:
-    """A filter that forwards a row twice makes new rows, whose columns must all be fields."""
-    return frame.drop("a map", "span") if each.name in NO_CONDITION - MAY_REMEMBER else frame
+    """A filter that changes a row or forwards it twice makes new rows, which have only fields."""
+    return frame.drop("a map", "span") if each.name in NO_CONDITION - REMEMBER else frame
 
 
 def test_on_a_dataframe(suite: list[Tricky], expected: Found, spark: Any, stored: str) -> None:

@@ -22,7 +22,7 @@ def test_fast(): ...
 def test_promise(): ...
 
 @pytest.mark.slow
-@pytest.mark.parametrize("case", range(100))
+@pytest.mark.parametrize("case", range(200))
 def test_slow(case): ...
 """
 
@@ -49,7 +49,7 @@ def run(tmp_path):
 def test_what_each_command_runs(run):
     assert run() == {"test_fast"}
     assert run("tests") == {"test_fast", "test_other"}
-    assert len(run("--all")) == 103
+    assert len(run("--all")) == 203
     first, second = (run("-m", SECOND_TIER, "--turn", str(turn)) for turn in (0, TURNS + 1))
     assert first & second == {"test_other", "test_promise"}
     assert len(first) > 2 and len(second) > 2
