@@ -129,7 +129,8 @@ class Derivation(msgspec.Struct, frozen=True):
     state took about `state_memory_bytes`, and `state_disk_bytes` in state stores; of its
     `state_lookups` of keys, the `state_cache_hits` had needed no store. A `migration` ahead of an
     upgrade has the keys that are done, and their total. `wrong_clocks` has up to 100 suppliers
-    whose times contradict the broker's clock.
+    whose times contradict the broker's clock. It `is_unsettled` until checkpoints cover all that it
+    has done, also those of its subscribers.
     """
 
     channel: str
@@ -166,6 +167,7 @@ class Derivation(msgspec.Struct, frozen=True):
     state_cache_hits: int = 0
     migration: tuple[int, int] | None = None
     wrong_clocks: tuple[SupplierClock, ...] = ()
+    is_unsettled: bool = False
 
 
 class Part(msgspec.Struct, frozen=True):

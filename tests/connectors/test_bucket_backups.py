@@ -7,7 +7,7 @@ from shell_for_tests import answer, run
 
 import activebroker as ab
 
-pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("s3")]
+pytestmark = pytest.mark.xdist_group("s3")
 
 
 @pytest.fixture

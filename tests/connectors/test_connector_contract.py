@@ -29,8 +29,6 @@ from file_calls_for_tests import read
 
 import activebroker as ab
 
-pytestmark = pytest.mark.fast
-
 THREE = "atlanta", "dallas", "houston"
 BAD = [b'{"number": 1, "card"', b'{"number": "one", "card": 1, "cents": 50}', b"\xff\xfe"]
 

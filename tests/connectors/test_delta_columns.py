@@ -20,8 +20,6 @@ from activebroker.io.delta import sink
 from activebroker.io.delta.columns import Columns
 from activebroker.windows import Aggregate, Count, Tumbling
 
-pytestmark = pytest.mark.fast
-
 NOON = datetime.fromisoformat("2024-05-01T12:00")
 ODD = ["nul\0", "../up", "a/b", "'\"`; --", "two\r\nlines", "%2F +é", "a.b", "k=v"]
 FIELDS = {  # annotation, value, and what Spark shows as JSON

@@ -16,8 +16,6 @@ import activebroker as ab
 from activebroker.core.errors import ApplyFailed, ConnectorFailed, InvalidFilter, InvalidOption
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
 
-pytestmark = pytest.mark.fast
-
 kafka = fixtures.kafka
 BROKERS = ["atlanta", "dallas", "erie"]
 

@@ -24,7 +24,7 @@ from activebroker.io import Url
 from activebroker.io.postgresql import PostgresSink
 from activebroker.windows import Aggregate, Count, Sum, Tumbling
 
-pytestmark = [pytest.mark.fast, pytest.mark.xdist_group("postgresql")]
+pytestmark = pytest.mark.xdist_group("postgresql")
 pg = fixtures.pg
 
 

@@ -46,7 +46,6 @@ def small_parts(monkeypatch):
     monkeypatch.setattr("activebroker.io.snapshots.files.LEAST_ROWS", 10)
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize("name", FILES)
 def test_the_parts_of_a_text_have_the_records_of_the_whole(name, tmp_path, small_parts):
     data, type, options = FILES[name]

@@ -16,8 +16,6 @@ import activebroker as ab
 from activebroker.device import Device
 from activebroker.http.views import watcher
 
-pytestmark = pytest.mark.fast
-
 MARKUP = "<img src=x onerror=alert(1)>\"'</pre><b>&amp;"
 expect.set_options(timeout=30_000)
 

@@ -10,7 +10,7 @@ from numbered_for_tests import Numbered, Trade
 from activebroker.core.errors import NameTaken, UnknownPlace
 from ray_deploy import Placement, RayFabric
 
-pytestmark = [pytest.mark.fast, pytest.mark.ray, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.ray, pytest.mark.timeout(180)]
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import activebroker as ab
 from activebroker.core.errors import NotPicklable, UnknownPlace, Unreachable
 from ray_deploy import Placement, RayFabric
 
-pytestmark = [pytest.mark.fast, pytest.mark.ray, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.ray, pytest.mark.timeout(180)]
 
 SUPPLIER = """
 import sys

@@ -25,7 +25,7 @@ from activebroker.core.errors import (
 )
 from ray_deploy import RayFabric, RayPlace
 
-pytestmark = [pytest.mark.fast, pytest.mark.ray, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.ray, pytest.mark.timeout(240)]
 
 
 class Count(ab.FIFOFilter):

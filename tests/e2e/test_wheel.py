@@ -30,7 +30,7 @@ EXAMPLE = (
 )
 UV = os.environ.get("UV") or shutil.which("uv")
 UV_AND_THE_REST = [str(Path(UV or "").parent), os.environ["PATH"]]
-pytestmark = [pytest.mark.fast, pytest.mark.skipif(UV is None, reason="no uv on PATH")]
+pytestmark = pytest.mark.skipif(UV is None, reason="no uv on PATH")
 
 # What an extra brings, tried by something that uses it.
 USES = {

@@ -21,7 +21,6 @@ from activebroker.filters import FIFOFilter, KeyedFilter
 from activebroker.spark import apply, udf
 
 pytestmark = [
-    pytest.mark.fast,
     pytest.mark.spark,
     pytest.mark.timeout(300),  # the first one starts Spark, slow on a busy machine
     # pyspark warns of every newer major version of pandas; nothing here uses pandas.

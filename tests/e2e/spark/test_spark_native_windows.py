@@ -26,7 +26,6 @@ from activebroker.spark import apply
 from activebroker.testing import run_filter
 
 pytestmark = [
-    pytest.mark.fast,
     pytest.mark.spark,
     pytest.mark.timeout(600),
     pytest.mark.filterwarnings("ignore:PySpark does not yet fully support pandas:FutureWarning"),

@@ -44,8 +44,6 @@ from activebroker.simulation.model.handles import Intake
 from activebroker.simulation.model.scenario import ACTOR_NAMES, POOL
 from activebroker.spool.options import Spool
 
-pytestmark = pytest.mark.fast
-
 
 def withhold(scene, source, target, kind):
     """Stall a link at its next message of a kind. Returns a function that ends the stall."""

@@ -24,8 +24,6 @@ from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import ITEM, Above, All, Count, Item, Twice, envelope_of
 from activebroker.simulation.world.spools import Spooled
 
-pytestmark = pytest.mark.fast
-
 
 class Restarts(Scene):
     def __init__(self, data=1, brokers=(), **options):

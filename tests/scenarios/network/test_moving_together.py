@@ -8,8 +8,6 @@ from scene_for_tests import COUNTED, FOUND_LOST, Scene
 from activebroker.core.errors import MoveFailed
 from activebroker.simulation.model.filters import Count
 
-pytestmark = pytest.mark.fast
-
 PLACES = "supplier", "atlanta", "dallas", "consumer"
 NODES = {"supplier": "east", "consumer": "west"}
 

@@ -43,8 +43,6 @@ from activebroker.simulation.model.filters import (
 )
 from predicate_extract import Predicate
 
-pytestmark = pytest.mark.fast
-
 EU = "startswith(trace, 'eu')"
 MIXED = [("eu", 0), ("us", 0), ("us", 2), ("eu", 3), ("us", 3), ("eu", 1), ("us", 1)] * 4
 

@@ -16,8 +16,6 @@ from activebroker.shipping.join_branches import pack_join
 from activebroker.simulation.durable.world import DurableWorld
 from activebroker.simulation.model.filters import ITEM, KEY, Count, envelope_of
 
-pytestmark = pytest.mark.fast
-
 # The hosts take two zones in turn: "" has hub, west, north and dallas; "z" has the others.
 HOSTS = {"clients": ("east", "west", "south", "north"), "brokers": ("atlanta", "dallas", "reno")}
 CENTRAL, REMOTE = (Shard("count", number, 2, zones=("", "z")) for number in range(2))

@@ -12,8 +12,6 @@ from derivation.layout import Layout, Place, Step, Stream, Survey
 from derivation.placer import Placer, Timing, plan
 from derivation.split import FilterLoad, MoveTo
 
-pytestmark = pytest.mark.fast
-
 DEVICES, GATEWAY = Place("devices", "site", 0.7, is_device=True), Place("gateway", "site", 0.8)
 HUB, DESK = Place("hub", limit=0.8), Place("desk")
 ALL = "devices", "gateway", "hub"

@@ -54,7 +54,6 @@ def is_in(folder):
     return any(SECRET.encode() in each.read_bytes() for each in folder.iterdir())
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize(
     ("place", "roles", "runs"),
     [

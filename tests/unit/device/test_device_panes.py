@@ -19,8 +19,6 @@ from activebroker.runners.loans import RESULTS, DeviceResult, lend
 from activebroker.runners.results import RunContext
 from activebroker.windows import Aggregate, Count, Hopping, Max, Mean, Min, Session, Sum, Tumbling
 
-pytestmark = pytest.mark.fast
-
 ALL = {"n": Count(), "known": Count("v"), "sum": Sum("v"), "mean": Mean("v")}
 ALL |= {"low": Min("v"), "top": Max("v")}
 

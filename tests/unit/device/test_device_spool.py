@@ -20,8 +20,6 @@ from activebroker.device.uplink import Uplink
 from activebroker.filters.source.chain import ChainRunner
 from activebroker.spool.uploads import Receipt, upload_in
 
-pytestmark = pytest.mark.fast
-
 STORED = Path(__file__).with_name("stored")
 
 

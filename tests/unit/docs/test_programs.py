@@ -10,8 +10,6 @@ from pathlib import Path
 import pytest
 from snippets_for_tests import DOCS, PROGRAM, WITH_SERVER, run_snippet
 
-pytestmark = pytest.mark.fast
-
 PAGES = sorted(DOCS.rglob("*.md"))
 RUN_ELSEWHERE = [test for page in PAGES for test, *_ in WITH_SERVER.findall(page.read_text())]
 

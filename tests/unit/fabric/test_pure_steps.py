@@ -25,8 +25,6 @@ from activebroker.shipping.packer import pack
 from activebroker.testing import run_filter
 from predicate_extract import Predicate
 
-pytestmark = pytest.mark.fast
-
 
 @dataclass(frozen=True)
 class Spectrum:

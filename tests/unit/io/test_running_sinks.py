@@ -8,8 +8,6 @@ from memory_for_tests import Order, System, Totals, crash, orders, totals_of, un
 import activebroker as ab
 from activebroker import errors
 
-pytestmark = pytest.mark.fast
-
 PLACES = pytest.mark.parametrize("at", [None, "atlanta"])
 ORDERS = [Order(**each) for each in orders(30)]
 

@@ -126,7 +126,6 @@ def test_the_first_step_of_a_long_chain_changes_while_each_step_waits_for_a_chec
     assert runs(got, "first") == [(1,), (2,)]
 
 
-@pytest.mark.fast
 def test_two_steps_change_at_one_event_and_are_rolled_back_with_the_present_state(fabric):
     assert [e.action for e in fabric.apply(shop())] == ["added"] * 3
     assert not fabric.apply(shop())

@@ -79,7 +79,6 @@ LAYOUTS = {
 }
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize(("own", "first", "second"), LAYOUTS.values(), ids=LAYOUTS)
 def test_a_state_is_migrated_once_and_back(fabric, own, first, second):
     fabric.apply(shop(Dollars, **own), **first)

@@ -13,8 +13,6 @@ from activebroker.node.stage.stalls import WatermarkStalls
 from activebroker.runners.aligned.runner import MAGIC, Stored
 from activebroker.windows import Aggregate, Count, Tumbling
 
-pytestmark = pytest.mark.fast
-
 DAY, YEAR = 24 * HOUR, 365 * 24 * HOUR
 PAGES = {"good": 1, "other": 2, "bad": 3}
 

@@ -55,7 +55,6 @@ def test_results_do_not_depend_on_batches(seed):
     assert found == [found[0]] * 4
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize("then", ["pauses", "closes"])
 def test_a_last_time_in_the_future_is_never_believed(then):
     driven = Clocked(Aggregate(Tumbling(600), time="at", n=Count()), ["a"])
@@ -81,7 +80,6 @@ def test_a_keyed_filter_gets_the_wrong_time_before_the_end_of_its_stream():
     assert driven.ends == [("a", 4)] and not driven.late
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize("error", [600, 2 * HOUR, 2 * DAY, 90 * DAY])
 @pytest.mark.parametrize("is_stamped", [False, True])
 @pytest.mark.parametrize("pace", [1, 20])

@@ -28,8 +28,6 @@ from activebroker.runtime.spool import thread
 from activebroker.spool import forwarder
 from activebroker.spool.forwarder import Forwarder
 
-pytestmark = pytest.mark.fast
-
 
 @dataclass(frozen=True)
 class Reading:

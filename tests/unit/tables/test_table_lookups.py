@@ -16,8 +16,6 @@ import activebroker as ab
 from activebroker import errors
 from activebroker.testing import check_snapshots, run_filter
 
-pytestmark = pytest.mark.fast
-
 NOW = 1_700_000_000
 
 

@@ -5,8 +5,6 @@ import pytest
 import activebroker as ab
 from activebroker.windows import Aggregate, Count, Fold, Global, Hopping, Session, Tumbling
 
-pytestmark = pytest.mark.fast
-
 ROWS = [{"at": at, "k": at % 2, "v": 10**at, "d": int(at not in (0, 3, 4))} for at in range(8)]
 
 

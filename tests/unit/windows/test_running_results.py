@@ -274,7 +274,6 @@ def firsts(rows, within):
             yield row
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("cls", [Sale, ab.Json, object])
 def test_deduplicate_forwards_the_first_within_a_time(cls, seed):
@@ -284,7 +283,6 @@ def test_deduplicate_forwards_the_first_within_a_time(cls, seed):
     assert run.results == [each[2] for each in events_of([*firsts(rows, within)], cls)]
 
 
-@pytest.mark.fast
 def test_deduplicate_forgets_keys_and_bounds_them():
     run = Run(Deduplicate(key="n", time="at", within=10, max_open=11), Sale)
     for at in range(0, 1000, 100):
@@ -337,7 +335,6 @@ def write():
         file.write(msgspec.msgpack.encode(states))
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize("name", ["early", "sliding", "once"])
 def test_a_stored_state_continues(name):
     (resumed, rest), (wanted, _) = (halfway(stored_cases()[name]) for _ in range(2))
@@ -443,7 +440,6 @@ def test_a_key_with_none_in_it_is_no_duplicate(time):
     assert run_filter(once, rows).contents == rows
 
 
-@pytest.mark.fast
 @pytest.mark.parametrize("at", ["atlanta", ["atlanta", "dallas"]], ids=["one", "several"])
 @pytest.mark.parametrize("key", ["n", lambda sale: sale.n], ids=["field", "function"])
 def test_deduplicate_without_a_time_waits_for_nobody_and_keeps_the_suppliers(fabric, key, at):
@@ -460,7 +456,6 @@ def test_deduplicate_without_a_time_waits_for_nobody_and_keeps_the_suppliers(fab
         assert [(e.supplier, e.content.n) for e in events] == [("b", 2), ("b", 3)]
 
 
-@pytest.mark.fast
 def test_deduplicate_remembers_the_keys_of_a_backlog():
     def at(hours, n, supplier):
         return Publish(Sale("a", 0, 0, 0.0, n), supplier=supplier, time=hours * 3600 * 10**9)

@@ -23,8 +23,6 @@ from activebroker.windows import (
     Tumbling,
 )
 
-pytestmark = pytest.mark.fast
-
 
 @dataclass(frozen=True)
 class Named:

@@ -27,8 +27,6 @@ from activebroker.windows import (
     Tumbling,
 )
 
-pytestmark = pytest.mark.fast
-
 SEEDS = [*range(1, 7), *(pytest.param(n, marks=pytest.mark.slow) for n in range(7, 200))]
 
 

@@ -49,7 +49,6 @@ from activebroker.workers.pool import CORES, Pool
 from activebroker.workers.process import _ending
 
 pytestmark = [
-    pytest.mark.fast,
     pytest.mark.skipif(sys.platform != "linux", reason="workers are for Linux"),
     pytest.mark.xdist_group("worker processes"),  # they share the templates
 ]
