@@ -446,7 +446,8 @@ class Checker:
                 may = bool(gap.consumer) and not gap.repeated and self._losses.was_away(own)
             else:
                 may = gap.cause == Cause.SUPPLIER_AWAY and own.host in self._world.deaths
-            is_named = self._undivided(gap.supplier) in ("", row.supplier, own.known_as)
+            name = row.supplier.removesuffix(own.name) + own.known_as  # a clone has none of its own
+            is_named = self._undivided(gap.supplier) in ("", row.supplier, name, own.known_as)
             is_named &= not origin.is_last
             if may and is_named and (seq is None or gap.covers(gap.supplier, seq)):
                 return True

@@ -82,20 +82,25 @@ class Applies:
         chain, options = self._chain, self._programs.world.options
         if options.lease or (options.restarts and not options.data):
             return  # all of a pipeline is kept
-        own = [e for e in chain.links[: chain.depth] if e.kind != "log"]
-        own = [e for e in own if chain.is_split(e) or not (e.partial or e.is_divided)]
-        links = [each for bit, each in enumerate(own) if (step.object | 1) >> bit & 1]
+        links = [each for bit, each in enumerate(self._own()) if (step.object | 1) >> bit & 1]
         links = [each for each in links if upgrades and not each.partial]
         kinds = {each.kind for each in links}
         while self._is_busy or kinds & chain.changing:
             yield LOOK
         self._is_busy = True
         chain.changing |= kinds
+        own = self._own()  # the apply before may have taken in a new link, which has to stay
         names = (*(each.kind for each in own), INSERTED)
         if succeeded(read := (yield from self._programs.attempt(ReadPipeline(PIPELINE, names)))):
             yield from self._apply(step, own, links, read.result)
         chain.changing -= kinds
         self._is_busy = False
+
+    def _own(self) -> list[Link]:
+        """The links that exist now, and that a pipeline can have as steps."""
+        chain = self._chain
+        own = [e for e in chain.links[: chain.depth] if e.kind != "log"]
+        return [e for e in own if chain.is_split(e) or not (e.partial or e.is_divided)]
 
     def _apply(
         self, step: Step, own: list[Link], links: list[Link], info: PipelineInfo
