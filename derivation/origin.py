@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, ClassVar
 
+from msgspec.structs import replace
+
 from derivation.machine import Machine, Table, Transition
 from derivation.protocol import (
     Cancel,
@@ -163,6 +165,8 @@ class Origin(Machine):
             if swap.origin == self.here and swap.destination == destination
             for flow in swap.old
         ]
+        # A copy hears no more of other suppliers. At its next move, their offsets would be stale.
+        exact = {key: each for key, each in captured.ties.exact.items() if goes_there(key)}
         return HandOver(
             plan.move,
             self.here,
@@ -173,7 +177,7 @@ class Origin(Machine):
             lost=tuple(flow for flow in old if flow in self._lost),
             inputs={key: each for key, each in captured.inputs.items() if goes_there(key)},
             outputs={key: each for key, each in captured.outputs.items() if goes_there(key)},
-            ties=captured.ties,
+            ties=replace(captured.ties, exact=exact),
         )
 
     def _cancel(self, _: Cancel, __: float) -> list[Effect]:

@@ -145,7 +145,7 @@ class Proceed(Message, frozen=True):
 
 
 class Ties(msgspec.Struct, frozen=True, array_like=True):
-    """What binds a filter to the nodes around it. Machines only pass it on."""
+    """What binds a filter to the nodes around it. Machines pass it on, and divide only `exact`."""
 
     # By outlet, (node, subscriber): outlets whose flows it has taken to the end, and which retain
     # events for it until it acknowledges these.

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 import activebroker as ab
 from activebroker.cli import app
-from activebroker.core.errors import InvalidOption
+from activebroker.core.errors import FilterWarning, InvalidOption
 from activebroker.events import JSON
 from activebroker.io import Url
 from activebroker.io.kafka import KafkaSource
@@ -291,7 +291,10 @@ def test_a_deletion_that_only_some_drop_warns_once(kafka, fabric, caplog, has_ta
     send(kafka, ("c", row(1, 5), None), *[("d", None, row(1, None))] * 2)
     (channel := fabric.channel("lockers", Locker)).subscribe(lambda event: None)
     (some := slot_above_one(channel)).subscribe(lambda event: None)
-    tables = [some.table(key="id")] if has_table else []
+    tables = []
+    if has_table:
+        with pytest.warns(FilterWarning, match="downstream of a filter"):
+            tables.append(some.table(key="id"))
     channel.add_source(kafka.source_url(), **UNWRAP).wait(WAIT)
     assert caplog.text.count("no value for 'slot'") == len(tables) and not list(channel.errors)
 

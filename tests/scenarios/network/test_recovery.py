@@ -401,8 +401,7 @@ def test_the_directory_s_own_process_leaves_at_once(scene: Scene) -> None:
 def test_a_broker_that_alone_has_lost_a_supplier_does_not_speak_for_it(
     seed: int, one_way: bool
 ) -> None:
-    """It is the broker that has to go, whoever hears of that first: what it did not get is no
-    end of the channel, and its consumer is told so."""
+    """What it did not get is no end of the channel: it comes by a detour, before the end."""
     scene = Scene(seed)
     source = scene.supplier("east", "A")
     derived = scene.derive(Few, "atlanta")
@@ -415,9 +414,9 @@ def test_a_broker_that_alone_has_lost_a_supplier_does_not_speak_for_it(
     source.publish(0)
     scene.ask("west", CloseChannel(derived))
     scene.net.run_for(FOUND_LOST)
-    assert scene.directory.members.keys() == {"hub", "east", "west", "dallas"}
-    assert sink.traces == ["0"]
-    assert sink.intake.error is not None and flatten(sink.intake.error) == LOST
+    assert scene.directory.members.keys() == {"hub", "east", "west", "dallas", "atlanta"}
+    assert sink.traces == ["0", "1"]
+    assert sink.intake.ended and sink.intake.error is None
     scene.finish()
 
 

@@ -39,6 +39,7 @@ from derivation.protocol import (
     StartFilter,
     StopFilter,
     Swap,
+    Ties,
 )
 from derivation.source import Source, SourceState
 from derivation.story import Step
@@ -169,9 +170,11 @@ def test_each_destination_gets_its_own_suppliers_and_the_first_the_rest() -> Non
         machine.handle(input, 0.0)
     state = {"EWR": b"e", "JFK": b"j", "gone": b"g"}
     buffer = (("JFK", 1), ("gone", 2), ("EWR", 3), ("JFK", 4))
-    assert machine.handle(origin.StateCaptured(state, buffer), 0.0) == [
-        Send("ewr", HandOver(7, "atlanta", {"EWR": b"e", "gone": b"g"}, (2, 3), ended=(1,))),
-        Send("jfk", HandOver(7, "atlanta", {"JFK": b"j"}, (1, 4), ended=(2,))),
+    ewr, jfk = Ties(exact={"EWR": (1, 5), "gone": (3, 1)}), Ties(exact={"JFK": (2, 8)})
+    captured = origin.StateCaptured(state, buffer, ties=Ties(exact=ewr.exact | jfk.exact))
+    assert machine.handle(captured, 0.0) == [
+        Send("ewr", HandOver(7, "atlanta", {"EWR": b"e", "gone": b"g"}, (2, 3), (1,), ties=ewr)),
+        Send("jfk", HandOver(7, "atlanta", {"JFK": b"j"}, (1, 4), (2,), ties=jfk)),
         RemoveFilter(),
     ]
 
