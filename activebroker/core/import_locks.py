@@ -18,7 +18,7 @@ _ModuleLock = _IMPORTLIB._ModuleLockManager
 
 
 def lock_packages_first() -> None:
-    """Let this process follow that rule. Call it before starting threads that load filters."""
+    """Make each import lock a package before its modules. Call it before starting threads."""
     if sys.version_info < (3, 15):
         _IMPORTLIB._ModuleLockManager = _PackagesFirst
 

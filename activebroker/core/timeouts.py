@@ -18,7 +18,7 @@ UNREAD_SUBSCRIPTION_TIMEOUT = 3.0  # without a read, while a call of the same pr
 ASSIGNMENT_TIMEOUT = 1.0  # that `subscribe` waits for a new member's partitions
 CONNECTOR_START_TIMEOUT = 15.0  # that adding a connector waits for its first attempt
 EXPECTED_SINK_TIMEOUT = 30.0  # that creating a channel waits for its configured sinks
-SOURCE_SETTLE_TIMEOUT = 2.0  # that a source which was added first waits for a further consumer
+SOURCE_SETTLE_TIMEOUT = 2.0  # that a new source waits for a further consumer, or a further source
 UNWANTED_SOURCE_WARNING = 10.0  # that `wait` is silent about a source without subscribers
 DEFAULT_LEASE = 60.0  # that a derived channel lives without owner and consumers
 

@@ -22,6 +22,7 @@ from activebroker.core.names import is_anonymous
 from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, SOURCE_RESTART_TIMEOUT
 from activebroker.directory.connectors import source_holds
 from activebroker.directory.connectors.change_events import row_keys, updates_warning
+from activebroker.directory.connectors.joint_start import JointStart
 from activebroker.directory.records.format import CURSOR, SOURCE, StoredSource
 from activebroker.directory.requests import failure_reports
 from activebroker.directory.requests.context import DirectoryContext, Done
@@ -88,6 +89,7 @@ class Sources:
         self.all: dict[str, AddedSource] = {}
         self.suspects: list[Root] = []  # their sources are held for `ReaderPlacement`
         self._pools = pools
+        self._joint_start = JointStart(context)
         self._context = context
         self._members = context.members
         self._records = context.records
@@ -130,6 +132,7 @@ class Sources:
         if not body.again:
             source_holds.source_asked(self._context, channel)
             source.set_up_by = body.node if body.sets_up else ""
+            self._joint_start.note_added(source)
         if body.at is None:
             source.holder = self._members.get(body.node)
             self._store(source, at=body.node)
@@ -465,6 +468,7 @@ class Sources:
             # In a later process of that name, nothing would ever stop this run's reader.
             if self._is_there(member):
                 self._context.ask(member.name, order)
+                self._joint_start.hold(source, run)
 
         # A sink must not have events of a stream whose number a restart would undo.
         self._records.after_storing(start)

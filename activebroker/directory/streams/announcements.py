@@ -45,7 +45,7 @@ def excuse(context: DirectoryContext, channels: list[Derived], suppliers: Collec
 def announce_first(context: DirectoryContext, channel: Derived) -> Change[None]:
     """Announce the streams of a filter that is about to get its first input: the open suppliers,
     and those in the log that it replays."""
-    if not _heeded(context.graph, channel):
+    if not heeded(context.graph, [channel]):
         return
     streams, replay = announced_to(channel), channel.definition.replay
     if channel.unfed:
@@ -61,9 +61,9 @@ def announce_first(context: DirectoryContext, channel: Derived) -> Change[None]:
         yield from announce(context, [channel], streams)
 
 
-def _heeded(graph: Graph, channel: Derived) -> bool:
-    """Whether it matters to a filter, or to one below it, which suppliers it has."""
-    return next(reached(graph, [channel], {}), None) is not None
+def heeded(graph: Graph, channels: list[Derived]) -> bool:
+    """Whether it matters to any of these filters, or to one downstream, which suppliers it has."""
+    return next(reached(graph, channels, {}), None) is not None
 
 
 def reached(

@@ -109,12 +109,9 @@ def as_written(where: Predicate | str) -> Predicate:
     except PredicateTooLarge as error:
         raise InvalidSubscription(f"{error} Shorten it, or {error.remedy}.") from error
     except PredicateFormatError as error:
-        is_code = not isinstance(where, str) or where.startswith("<")  # Spark passes a `repr`
         raise InvalidSubscription(
-            f"Expected a predicate, or a string such as \"price > 100 AND name = 'IBM'\"; got "
-            f"{shortened(repr(where), 200)}. {error}"
-            + " That of a filter is `activebroker.predicate_of(filter, type)`."
-            * is_code
+            f"Expected a predicate, such as \"price > 100 AND name = 'IBM'\" or the result of "
+            f"`activebroker.predicate_of`; got {shortened(repr(where), 200)}. {error}"
         ) from None
     return predicate
 

@@ -175,7 +175,7 @@ def test_mistakes_are_told_through_spark(spark: Any, scene: Scene) -> None:
 
     with pytest.raises(AccessDenied):
         register(spark, scene.address, ab.generate_key())
-    with pytest.raises(PySparkException, match=r"predicate_of\(filter, type\)"):
+    with pytest.raises(PySparkException, match=r"activebroker\.predicate_of"):
         spark.readStream.format("activebroker").option("filter", Hundredth).load("in")
     with pytest.raises(Exception, match="field 'id'"):
         spark.range(3).write.format("activebroker").mode("append").save("out")

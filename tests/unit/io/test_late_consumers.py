@@ -10,7 +10,7 @@ from brokers_for_tests import until
 import activebroker as ab
 from activebroker import aio
 from activebroker.core.errors import InvalidOption
-from activebroker.directory.connectors import late_consumers
+from activebroker.directory.connectors import joint_start, late_consumers
 from activebroker.io.driver import start_gate
 from activebroker.io.driver.start_gate import StartGate
 from activebroker.windows import Aggregate, Count, Tumbling
@@ -34,13 +34,13 @@ def orders(tmp_path):
 @pytest.fixture
 def patient(monkeypatch):
     """Only the program's wait starts a source, however slow this machine is."""
-    for module in start_gate, late_consumers:
+    for module in start_gate, late_consumers, joint_start:
         monkeypatch.setattr(module, "SOURCE_SETTLE_TIMEOUT", 30.0)
 
 
 @pytest.fixture
 def hasty(monkeypatch):
-    for module in start_gate, late_consumers:
+    for module in start_gate, late_consumers, joint_start:
         monkeypatch.setattr(module, "SOURCE_SETTLE_TIMEOUT", 0.05)
 
 
@@ -114,6 +114,52 @@ def test_what_comes_after_the_first_records_is_refused(orders, file, tmp_path, h
     orders.add_sink(tmp_path / "all.jsonl")  # which is only found again
     source.resume()
     LATE[kind](orders, tmp_path)
+
+
+def counts_below(rows):
+    return rows.map(dict).derive(Aggregate(Tumbling(10), time="n", count=Count()))
+
+
+@pytest.fixture
+def copies(file):
+    return [file.copy(file.with_stem(name)) for name in "abc"]
+
+
+@pytest.mark.parametrize("at", [None, "atlanta"])
+def test_sources_above_a_window_begin_together(orders, copies, patient, at):
+    counts = counts_below(orders)
+    results, sources = counts.subscribe(timeout=20), []
+    for each in copies:
+        sources.append(orders.add_source(each, at=at))
+        time.sleep(PAUSE)
+    for each in sources:
+        each.wait(20)
+    orders.close()
+    assert [each.content.count for each in results] == [30] * 10 and not counts.errors
+
+
+def test_each_further_source_lets_the_earlier_ones_wait_longer(orders, copies, tmp_path):
+    counts_below(orders).add_sink(out := tmp_path / "counts.jsonl")
+    for each in copies:
+        orders.add_source(each)
+        time.sleep(0.6 * joint_start.SOURCE_SETTLE_TIMEOUT)
+    until(lambda: out.exists() and len(column(out, "count")) >= 9, "they begin by themselves")
+    assert column(out, "count")[:9] == [30] * 9
+
+
+def test_the_sources_of_a_pipeline_begin_together(copies, tmp_path):
+    def pipeline(fabric):
+        rows = fabric.channel("rows", ab.Json)
+        counts = rows.derive(Aggregate(Tumbling(10), time="n", count=Count()), name="counts")
+        counts.add_sink(out, name="out")
+        for each in copies:
+            rows.add_source(each, name=each.stem)
+
+    out = tmp_path / "counts.jsonl"
+    with ab.Fabric(["atlanta"]) as fabric:
+        fabric.apply(pipeline)
+        until(lambda: out.exists() and len(column(out, "count")) >= 9, "the windows are written")
+    assert column(out, "count")[:9] == [30] * 9
 
 
 def test_a_trickle_of_subscribers_does_not_keep_a_source_from_beginning():

@@ -11,7 +11,7 @@ from activebroker.protocol.specs import Checkpoint
 MOST_WAITING, MOST_BYTES = 64, 16 << 20
 
 
-class Pending(NamedTuple):
+class PendingCheckpoint(NamedTuple):
     checkpoint: Checkpoint
     number: int  # among all of the stage
     blocks: tuple[str, ...]
@@ -26,7 +26,7 @@ class CheckpointQueue:
     __slots__ = "is_sent", "pending"
 
     def __init__(self) -> None:
-        self.pending: list[Pending] = []
+        self.pending: list[PendingCheckpoint] = []
         self.is_sent = False
 
     @property
@@ -45,7 +45,7 @@ class CheckpointQueue:
         """The blocks of all pending checkpoints."""
         return tuple({name: None for each in self.pending for name in each.blocks})
 
-    def send(self, is_ready: Callable[[Pending], bool]) -> Checkpoint | None:
+    def send(self, is_ready: Callable[[PendingCheckpoint], bool]) -> Checkpoint | None:
         """Return the oldest checkpoints that are ready, as one, unless one is on its way."""
         pending = self.pending
         if self.is_sent or not (pending and is_ready(pending[0])):
@@ -55,7 +55,7 @@ class CheckpointQueue:
         self.is_sent = True
         return pending[0].checkpoint
 
-    def stored(self) -> Pending:
+    def stored(self) -> PendingCheckpoint:
         self.is_sent = False
         return self.pending.pop(0)
 
@@ -63,10 +63,10 @@ class CheckpointQueue:
         self.pending, self.is_sent = [], False
 
 
-def _joined(earlier: Pending, later: Pending) -> Pending:
+def _joined(earlier: PendingCheckpoint, later: PendingCheckpoint) -> PendingCheckpoint:
     old, new = earlier.checkpoint, later.checkpoint
     if new.incremental:
         inputs, outputs = old.inputs | new.inputs, old.outputs | new.outputs
         new = replace(new, inputs=inputs, outputs=outputs, incremental=old.incremental)
     nbytes, count = earlier.nbytes + later.nbytes, earlier.stands_for + later.stands_for
-    return Pending(new, later.number, later.blocks, nbytes, count)
+    return PendingCheckpoint(new, later.number, later.blocks, nbytes, count)

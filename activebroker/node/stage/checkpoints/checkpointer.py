@@ -28,7 +28,7 @@ from activebroker.node.flows.outlet import Outlet
 from activebroker.node.flows.waiting_outlets import Acknowledgement
 from activebroker.node.stage.activity import INPUT, UNREPEATABLE, StageActivity, StageTask, blocks
 from activebroker.node.stage.checkpoints.acknowledger import InputAcknowledger
-from activebroker.node.stage.checkpoints.checkpoint_queue import CheckpointQueue, Pending
+from activebroker.node.stage.checkpoints.checkpoint_queue import CheckpointQueue, PendingCheckpoint
 from activebroker.node.stage.checkpoints.contents import CheckpointDelta, LastSnapshot
 from activebroker.node.stage.checkpoints.haste import CheckpointHaste
 from activebroker.node.stage.checkpoints.recovery import recovery_for
@@ -306,7 +306,9 @@ class Checkpointer(StageActivity):
         inputs = of_suppliers(self.inputs, names)
         checkpoint = Checkpoint(state, inputs, outputs, saved, changed is not None, self.failures)
         nbytes = self.snapshot.taken(state) + OFFSET_BYTES * len(inputs)
-        self.queue.pending.append(Pending(checkpoint, self.number, self.snapshot.blocks, nbytes))
+        self.queue.pending.append(
+            PendingCheckpoint(checkpoint, self.number, self.snapshot.blocks, nbytes)
+        )
         self.haste.taken(self.schedule.hurries_subscribers(is_change=bool(change)))
         self.schedule.restart()
 
@@ -325,11 +327,11 @@ class Checkpointer(StageActivity):
         output."""
         return self.queue.send(self._is_ready) if self.queue.pending else None
 
-    def _is_ready(self, pending: Pending) -> bool:
+    def _is_ready(self, pending: PendingCheckpoint) -> bool:
         lacks_blocks = self.snapshot.unheld and pending.number == self.number
         return not lacks_blocks and self._outlet.all_acknowledged(pending.checkpoint.outputs)
 
-    def waiting_for(self, subscriber: str, stored: Offsets) -> Pending | None:
+    def waiting_for(self, subscriber: str, stored: Offsets) -> PendingCheckpoint | None:
         """Return the oldest pending checkpoint if it is small, and may be sent as soon as a
         subscriber acknowledges the offsets that it has `stored`."""
         if self.state is not CheckpointState.ACKNOWLEDGING:
