@@ -256,6 +256,7 @@ class DeadLetters(FailureLog):
         """Pass the kept events to the channel's filter again, oldest first.
 
         `letters` limits the replay to these letters or numbers. Returns how many succeeded.
+        A filter with key groups keeps that order within each group.
 
         Each meets the present state of its supplier's instance, and of its key. Those that succeed
         are removed; those that fail again stay, with the new error. `timeout` is for each 1,000.

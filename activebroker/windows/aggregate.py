@@ -367,7 +367,7 @@ class Aggregate(Operator):
 
     @property
     def __has_dates__(self) -> bool:
-        return bool(self.window.__bounds__.given())
+        return bool(self.window.__bounds__.months or self.window.__bounds__.zone)
 
     def __length__(self) -> float | None:
         if self.window.__bounds__.given().get("months") or getattr(self.window, "events", None):

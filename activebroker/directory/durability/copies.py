@@ -125,8 +125,7 @@ class RecordReplicator:
         if id not in self.roster.holders:
             done(None, None)
         elif not any(self._is_able(each) for each in self._copies if each != id):
-            text = f"Broker {name!r} has the fabric's only data directory: start another first."
-            done(None, UnknownPlace(text))
+            done(None, _irreplaceable(name))
         else:
             self._retiring[id] = done
             if self._confirmed:
@@ -300,6 +299,9 @@ class RecordReplicator:
             return
         for id in [each for each in self._retiring if each not in roster.holders]:
             self._retiring.pop(id)(None, None)
+        while self._retiring and not any(map(self._is_able, self._copies)):  # the heir has died
+            id, done = self._retiring.popitem()
+            done(None, _irreplaceable(roster.holders[id].name))
         self._wanted = wanted = self._choose()
         living = {id for id in self._copies if self._has.get(id, 0) >= self._roster_write}
         if {each.id for each in wanted} == roster.holders.keys():
@@ -347,3 +349,8 @@ class RecordReplicator:
         self.roster, self._roster_write = roster, self._records.written + 1
         channel, kind, name = ROSTER
         self._records.put(kind, channel, name, msgspec.msgpack.encode(roster))
+
+
+def _irreplaceable(broker: str) -> UnknownPlace:
+    text = f"Broker {broker!r} has the fabric's only data directory: start another first."
+    return UnknownPlace(text)

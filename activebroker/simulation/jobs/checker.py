@@ -133,7 +133,7 @@ class Checker:
                 batches = world.forwarded.get(link.kind, ())
                 self._listed = {trace for batch in batches for trace in values_of(batch, "trace")}
                 letters |= {r.trace for r in rows if r.group in DELETABLE} - self._listed
-            replayed = {trace for trace, was in world.replayed.get(link.kind, {}).items() if was}
+            replayed = world.replayed.get(link.kind, {})
             self._expected.append(expect(link, rows, letters, chain.job.jumps, replayed))
 
     def _published(self, root: str) -> list[Row]:

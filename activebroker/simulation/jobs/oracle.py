@@ -7,7 +7,7 @@ also told the replayed letters, which follow their supplier's other events of th
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any, NamedTuple
@@ -99,7 +99,7 @@ def expect(
     rows: list[Row],
     letters: Collection[str],
     jumps: bool,
-    replayed: Collection[str] = (),
+    replayed: Mapping[str, str] = {},
 ) -> Expected:
     kind, gate = link.kind, first_gate(link.kind)
     found = Expected([], {row.trace: row for row in rows})
@@ -110,7 +110,7 @@ def expect(
         if link.late == "window":
             rows = [row._replace(behind=behind.get(row.trace, 0)) for row in rows]
         rows = sorted(
-            rows, key=lambda row: (row.n + row.behind, row.supplier, row.trace in replayed)
+            rows, key=lambda row: (row.n + row.behind, row.supplier, replayed.get(row.trace, ""))
         )
     if link.late == "window":
         found.late = _closed(link, rows, found.unwanted)

@@ -54,8 +54,8 @@ class Course:
         self.epoch: float | None = None  # the wall clock at time 0; None: filters get no clock
         self.slow: set[str] = set()  # channels whose filters take the option `cost` for an event
         self.forwarded: dict[str, list[Batch]] = {}  # by any run of some channels' filters
-        # For some aligned filters, by trace: whether the event came as a replayed letter.
-        self.replayed: dict[str, dict[str, bool]] = {}
+        # For some aligned filters, by trace: the suffix of a replayed letter's stream, or "".
+        self.replayed: dict[str, dict[str, str]] = {}
         self.revoked: set[str] = set()  # hosts of members, which do not try to join again
         self.outside: set[str] = set()  # hosts that stay away, whether or not their processes run
         self.features: set[Feature] = set()  # of a job, as they take effect

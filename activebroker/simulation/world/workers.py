@@ -194,11 +194,10 @@ class Workers:
         self._work(work.stage, carry_out, seconds=self._cost(work), writes=writes)
 
     def _note_replays(self, channel: str, work: fx.RunStage) -> None:
-        is_replay = any(suffix_of(stream) for stream, _ in work.spans)
-        for item in work.items:
+        for item, (stream, _) in zip(work.items, work.spans, strict=False):
             if not isinstance(item, str):
                 traces = values_of(item, "trace")
-                self._world.replayed[channel].update(dict.fromkeys(traces, is_replay))
+                self._world.replayed[channel].update(dict.fromkeys(traces, suffix_of(stream)))
 
     def _kills(self, failure: Failure) -> bool:
         if self._world.kills and failure.error == "HostCrash: planted":

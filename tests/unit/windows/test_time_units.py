@@ -11,7 +11,7 @@ from activebroker.events import JSON
 from activebroker.patterns import Pattern
 from activebroker.pickling.identity import identity
 from activebroker.testing import Publish, run_filter
-from activebroker.windows import Aggregate, Count, Hopping, IntervalJoin, Session, Tumbling
+from activebroker.windows import Aggregate, Count, Hopping, IntervalJoin, Session, Sliding, Tumbling
 
 START, MINUTE = 1_772_359_200, timedelta(minutes=1)
 UNITS = {None: 1, "s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
@@ -174,6 +174,14 @@ def test_dates_that_became_numbers_do_not_count_as_seconds(kind, first, likeness
     (error,) = found.errors
     assert found.contents == []
     assert likeness in error.error and 'time_unit="s"' in error.error
+
+
+@pytest.mark.parametrize(
+    "window", [Tumbling(60), Sliding(60), Sliding(60, bounds="range")], ids=str
+)
+def test_a_length_that_is_a_number_needs_no_unit(window):
+    found = run_filter(Aggregate(window, time="ts", n=Count()), [{"ts": 46101}], ab.Json)
+    assert (len(found.contents), found.errors) == (1, [])
 
 
 def test_a_calendar_needs_seconds_too():
