@@ -205,9 +205,10 @@ def plan_move(
         for stage in old:
             graph.displace(channel, stage.id)
         channel.left.update({each.id: each for each in old_outlets if not each.drained})
-        is_automatic = channel.placement.is_automatic
+        before = channel.placement
         channel.placement = Placement(request.to, request.to, "", stays, channel.stages)
-        channel.placement.is_automatic = is_automatic
+        # These are its user's choices, which the fabric's own moves leave as they are.
+        channel.placement.is_automatic, channel.placement.lends = before.is_automatic, before.lends
         channel.stay.generation, channel.stay.moved_as = generation, None
         for stage in new:
             channel.stages[stage.id] = stage

@@ -7,6 +7,7 @@ from brokers_for_tests import until
 from http_for_tests import KEY, served
 
 import activebroker as ab
+from activebroker.fabric.broker.startup import step_down
 
 SECRET = "signing-key-of-the-hub"
 
@@ -119,3 +120,15 @@ def test_auto_gives_no_code_to_a_token(hub, pump_of, tmp_path):
     results = hub.channel("signed").subscribe(timeout=30)
     assert filters_after_events(pump_of("publish"), results) == []
     assert not is_in(tmp_path)
+
+
+def test_a_step_keeps_giving_its_code_after_its_broker_has_left(hub, pump_of):
+    dallas = ab.serve("dallas", "tcp://127.0.0.1:*", KEY, join_address=hub.address)
+    step, pump = hub.channel("readings").map(signed, name="signed", at="dallas"), pump_of("publish")
+    results = step.subscribe(timeout=30)
+    assert filters_after_events(pump, results) == []
+    step.move("supplier")
+    until(lambda: filters_after_events(pump, results) == ["signed"], "the device follows")
+    step_down(dallas, 10, evacuation=10)
+    dallas.stop()
+    assert filters_after_events(pump_of("publish", name="new"), results) == ["signed"]
