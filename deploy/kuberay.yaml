@@ -19,6 +19,14 @@ kind: PersistentVolumeClaim
 metadata: {name: activebroker-houston}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: activebroker}
+spec:
+  minAvailable: 2  # Kubernetes allows no maxUnavailable for the pods of a RayCluster
+  selector:
+    matchLabels: {app.kubernetes.io/component: broker}
+---
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
@@ -35,6 +43,7 @@ spec:
           secretKeyRef: {name: ray-token, key: token}
       - {name: RAY_USAGE_STATS_ENABLED, value: "0"}
       - {name: RAY_worker_niceness, value: "0"}
+      - {name: RAY_max_kill_memory_buffer_bytes, value: "33554432"}  # a full pod loses only its newest actor
       - {name: HOME, value: /tmp}  # for the caches of pip and of models; the image's user has none
   headGroupSpec:
     rayStartParams: {num-cpus: "0"}

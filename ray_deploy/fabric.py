@@ -46,6 +46,8 @@ class RayFabric(Fabric):
 
     For a cluster with a token, set RAY_AUTH_MODE=token and RAY_AUTH_TOKEN. Ray runs actors at nice
     15: on busy machines, start your own cluster with RAY_worker_niceness=0, as this class does.
+    It also sets RAY_max_kill_memory_buffer_bytes=33554432. With Ray's default, the memory monitor
+    frees a twentieth of a full node, and so may kill brokers after the actor that has filled it.
     Failures have these outcomes:
 
     - A broker or its node dies: its filters resume elsewhere, and Ray restarts it if a node fits.

@@ -19,6 +19,14 @@ from ray._raylet import AuthenticationTokenLoader, Config  # type: ignore[attr-d
 
 from activebroker.core.environment import environment
 
+SETTINGS = {
+    # At Ray's nice 15, brokers starve beside a busy program, and are declared dead.
+    "RAY_worker_niceness": "0",
+    # On a full node, Ray kills its newest workers until this much more is free than has to be. With
+    # its default, a twentieth of the node, it takes brokers after the actor that has filled it.
+    "RAY_max_kill_memory_buffer_bytes": str(32 << 20),
+}
+
 
 @contextmanager
 def token_required() -> Iterator[None]:
@@ -44,8 +52,7 @@ def isolated() -> Iterator[None]:
     with (
         # Without "clusters", as on macOS by default, a node's address is that of loopback.
         environment(RAY_USAGE_STATS_ENABLED="0", RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0"),
-        # At Ray's nice 15, brokers starve beside a busy program, and are declared dead.
-        environment(RAY_worker_niceness=os.environ.get("RAY_worker_niceness", "0")),  # noqa: SIM112
+        environment(**{name: os.environ.get(name, ours) for name, ours in SETTINGS.items()}),
         patch.object(ray_constants, "ENABLE_RAY_CLUSTER", False),
         patch.object(Node, "start_api_server", lambda *_, **__: None),
         patch.object(tpu, "_get_tpu_metadata", lambda *_, **__: None),

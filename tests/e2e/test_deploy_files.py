@@ -209,7 +209,8 @@ def pod(number, ip=None):
 
 
 def test_each_broker_on_kuberay_has_a_volume_of_its_own():
-    *claims, cluster = yaml.safe_load_all((DEPLOY / "kuberay.yaml").read_text())
+    *claims, budget, cluster = yaml.safe_load_all((DEPLOY / "kuberay.yaml").read_text())
+    assert budget["spec"]["minAvailable"] == 2
     assert all(each["spec"]["accessModes"] == ["ReadWriteOnce"] for each in claims)
     groups = [each for each in cluster["spec"]["workerGroupSpecs"] if "broker" in each["labels"]]
     assert len({each["labels"]["broker"] for each in groups if each["maxReplicas"] == 1}) == 3
