@@ -270,6 +270,8 @@ class Connection:
             raise ConnectionAbortedError
         nbytes, began = HEAD + len(body), time.monotonic()
         wire.timeout = wait + GRACE + self._timeouts.slack(nbytes, wait)
+        if len(self._hub.urls) > 1:  # another port may be within reach
+            wire.delivery_timeout = self._timeouts.for_delivery
         connection.putrequest(method, prefix + path, skip_accept_encoding=True)
         for name, value in (common | dict(headers)).items():
             connection.putheader(name, value)

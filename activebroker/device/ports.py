@@ -11,6 +11,7 @@ from activebroker.core.errors import ActiveBrokerError, DeadlineExceeded, Unreac
 T = TypeVar("T")
 SHORT_RETRY = 2.0  # seconds between the rounds of a short outage
 SLACK, MOST_SLACK = 2.0, 30.0  # seconds that an answer may be late; after many timeouts
+DELIVERY = 6.0  # seconds in which TCP delivers no byte, before a device tries its next port
 LEAST_RATE = 100.0  # bytes a second
 SMALL = 4096  # bytes of a request that no link needs long for
 
@@ -93,6 +94,11 @@ class Timeouts:
     def __init__(self) -> None:
         self._rate = 1000.0
         self._factor, self._failed_bytes = 1, 0
+
+    @property
+    def for_delivery(self) -> float:
+        """The seconds after which a port that has taken no byte counts as out of reach."""
+        return DELIVERY * self._factor
 
     def slack(self, nbytes: int, wait: float) -> float:
         """The seconds for a request that lets the port `wait`."""

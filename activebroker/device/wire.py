@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import math
 import socket
 import struct
 import sys
@@ -27,6 +28,7 @@ class Wire:
     def __init__(self, connected: socket.socket, timeout: float) -> None:
         self.socket, self.timeout = connected, timeout
         self.holds_next = False  # the next write, a request's head, shares a packet with its body
+        self.delivery_timeout = math.inf  # a shorter one, while written bytes are undelivered
         self._held = b""
 
     @property
@@ -70,8 +72,9 @@ class Wire:
         self.socket.close()
 
     def _while_moving(self, call: Callable[[], int]) -> int:
-        undelivered, left = self.undelivered, self.timeout
+        undelivered, still = self.undelivered, 0.0  # the seconds without progress
         while True:
+            left = self.timeout - still
             self.socket.settimeout(seconds := min(left, TICK) if undelivered else left)
             began = time.monotonic()
             try:
@@ -79,8 +82,9 @@ class Wire:
             except TimeoutError as error:
                 before, undelivered = undelivered, self.undelivered
                 waited = max(seconds, time.monotonic() - began)
-                left = self.timeout if undelivered < before else left - waited
-                if left <= 0 or error.errno is not None:  # the kernel has given up
+                still = 0.0 if undelivered < before else still + waited
+                most = min(self.timeout, self.delivery_timeout) if undelivered else self.timeout
+                if still >= most or error.errno is not None:  # the kernel has given up
                     raise
 
 

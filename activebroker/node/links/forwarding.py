@@ -160,6 +160,11 @@ class Forwarding:
             if peer not in self._peers.members:
                 self._effects.append(ForgetPeer(peer))
 
+    def post_through(self, hop: Hop, peer: str, letter: bytes, now: float) -> None:
+        """Send a short letter to a peer through a broker, whatever the usual way is."""
+        self.is_used = True
+        self._trunk(hop, now).put(Parcel(self._me.name, peer, letter, True), ())
+
     def _send(self, effect: Transmit, now: float) -> None:
         me, peer = self._me, effect.peer
         is_letter = any(head[:1] == LETTER for head, _ in effect.frames[:1])

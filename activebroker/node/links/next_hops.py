@@ -5,10 +5,11 @@ a gateway that has. So there is always a way: up to the hub, and down from there
 
 If a direct way is silent, a *detour* replaces it until the peer answers directly again. The detour
 leads through the hub, or, if the hub itself is silent, through any broker that answers. The peer
-sends its own frames back the way that it got these.
+sends its own frames back the way that it got these. A process that hears the hub cannot know that
+the hub does not hear it, so the hub writes to a silent member by way of another broker.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from activebroker.node.links.peers import Peers
@@ -92,7 +93,7 @@ class NextHops:
         if not parcel.hops or parcel.target != me.name:
             return
         hub, relay = self.hub(), self._peers.members.get(source)
-        if hub is None or hub.name != me.name:
+        if hub is None or hub.name not in (me.name, origin):
             self._detour(origin, now)
         elif parcel.hops == 1 and relay is not None and relay.is_broker and not relay.site:
             self._go_around(origin, relay, now)
@@ -118,6 +119,15 @@ class NextHops:
             return False
         self.detours[peer] = detour._replace(via=via) if detour else Detour(now, now, via)
         return True
+
+    def way_around(self, member: Member, brokers: Sequence[Member], turn: int) -> Hop | None:
+        """Return one of these brokers, in turns, through which the hub may write to a silent
+        member; None if no network can be the cause of the silence, or it has a detour."""
+        others = [each for each in brokers if each.name not in (member.name, self._me.name)]
+        if not others or member.via or member.name in self.detours or self._is_beside(member):
+            return None
+        broker = others[turn % len(others)]
+        return broker.name, broker.address_for(self._me)
 
     def reached(self, peer: str, now: float) -> None:
         """End the detour to a peer that has answered directly."""

@@ -467,6 +467,19 @@ class ReplicatedNode(Node):
         self._followers = {e.name: self._followers.get(e.name, self._now) for e in others}
         for each in others:
             self._post(each, known)
+        if (led := self.replica.led) is not None:
+            self._write_around(led, voters=self.replica.raft.journal.voters())
+
+    def _write_around(self, led: Registrar, voters: Sequence[Member]) -> None:
+        """Write to each overdue member through a follower. If only its own way here has failed, it
+        answers through that follower from then on."""
+        peers, turn = led.node.peers, int(self._now / PROBE_EVERY)
+        now = led.node.context.now  # which stands still without a majority, as nobody is heard then
+        for name in [each for each in peers.links if peers.is_overdue(each, now)]:
+            member = peers.members.get(name)
+            if member and (hop := self.forwarding.hops.way_around(member, voters, turn)):
+                letter = seal(self._me, member.incarnation, self.fabric, self.known, ())
+                self.forwarding.post_through(hop, name, letter, self._now)
 
     def _cut_from(self) -> tuple[str, ...]:
         before = self._now - PROBE_EVERY - LINK_WARNING
