@@ -28,6 +28,7 @@ class StageWork(msgspec.Struct, frozen=True, array_like=True):
     busy: Amount  # seconds that these need, however long the filter has had to wait for a CPU
     cpu: Amount  # seconds that it has used
     state_bytes: Amount
+    output: Amount = 0.0  # bytes that those events make, by the average of the stage's whole life
 
 
 class NodeTraffic(msgspec.Struct, frozen=True, array_like=True):

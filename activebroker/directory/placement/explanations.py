@@ -79,11 +79,15 @@ def advise(surveyor: Surveyor, splittable: Collection[str]) -> str:
     A `splittable` window is tried as if its suppliers could run it, each with all of its output.
     A step that cannot run at its suppliers for lack of spools is tried in their zones.
     """
-    survey, changes = surveyor.survey, dict[str, str]()
-    steps, streams = {each.channel: each for each in survey.steps}, [*survey.streams]
+    streams = [_with_bursts(surveyor, each) for each in surveyor.survey.streams]
+    survey, changes = replace(surveyor.survey, streams=(*streams,)), dict[str, str]()
+    steps = {each.channel: each for each in survey.steps}
     places = {each.name: each for each in survey.places}
     for name, step in surveyor.steps.items():
         devices = surveyor.devices_of(step)
+        if step.aligns and not surveyor.usual_output(name):
+            steps[name] = replace(steps[name], places=())  # its results are yet to come
+            continue
         if name in splittable:
             changes[name], count = "partial=True", max(1, len(step.root.outlets))
             streams = [
@@ -119,6 +123,14 @@ def advise(surveyor: Surveyor, splittable: Collection[str]) -> str:
         f"To save about {saved / before:.0%} of the {rate_text(before)} on slow links, give "
         f"{', '.join(map(text, own_moves))}."
     )
+
+
+def _with_bursts(surveyor: Surveyor, stream: Stream) -> Stream:
+    """Give a step's stream its long-run rate if the measurement fell between two of its bursts."""
+    if stream.most or not isinstance(stream.source, str):
+        return stream
+    usual = surveyor.usual_output(stream.source)
+    return replace(stream, rate=usual, most=usual)
 
 
 def _is_automatic(surveyor: Surveyor, move: MoveTo) -> bool:

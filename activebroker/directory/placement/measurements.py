@@ -82,6 +82,7 @@ class StepLoad(NamedTuple):
     events: float = 0.0  # a second, at all its nodes
     busy: float = 0.0  # the share of time, at the busiest node
     cpu: float = 0.0  # CPUs, at all nodes
+    output: float = 0.0  # bytes a second in the long run, at all nodes
 
 
 @dataclass(slots=True)
@@ -170,11 +171,12 @@ class Measurements:
         self.loads = {}
         for node, report in self._reports.items():
             for work in report.work:
-                events, busy, cpu = self.loads.get(work.channel, StepLoad())
+                events, busy, cpu, output = self.loads.get(work.channel, StepLoad())
                 self.loads[work.channel] = StepLoad(
                     events + weights[node] * work.events,
                     max(busy, work.cpu if work.channel in waiting else work.busy),
                     cpu + weights[node] * work.cpu,
+                    output + weights[node] * work.output,
                 )
             if node in hosts:
                 self.cores[node] = report.cores

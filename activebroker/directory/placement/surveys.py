@@ -74,6 +74,10 @@ class Surveyor:
         """Whether events have come to a step lately, as far as its suppliers were asked."""
         return self._measured.idle_looks.get(step.name, 0) < IDLE_LOOKS
 
+    def usual_output(self, step: str) -> float:
+        """Return the bytes a second that a step emits in the long run; 0 if it has emitted none."""
+        return self._measured.loads.get(step, StepLoad()).output
+
     def devices_of(self, step: Derived) -> Place:
         return self._devices(step.root.name, _zone_served(step))
 

@@ -39,7 +39,7 @@ class TrafficMeter:
         if len(self._last) > MOST_PIPELINES:
             del self._last[next(iter(self._last))]
         sent, made = defaultdict[tuple[str, str, str], int](int), defaultdict[str, int](int)
-        work = []
+        work, emitted = [], {}
         for outlet in (each for each in plane.outlets.values() if each.channel in channels):
             most = 0
             for id, flow in outlet.flows.items():
@@ -51,10 +51,12 @@ class TrafficMeter:
             made[outlet.channel] += most
         for stage in (each for each in plane.stages.records() if each.spec.channel in channels):
             now.stages[stage.spec.id] = status_of(stage, plane.blocks.here)
+            emitted[stage.spec.id] = stage.outlet.emitted.bytes
         if (seconds := now.time - last.time) <= 0 or not channels <= {*last.channels}:
             return NodeTraffic(cores=plane.context.cores)
         for id, own in now.stages.items():
-            work.append(_work(own, last.stages.get(id, StageStatus(id, own.channel)), seconds))
+            before = last.stages.get(id, StageStatus(id, own.channel))
+            work.append(_work(own, before, seconds, emitted[id]))
         return NodeTraffic(
             seconds,
             [Sent(*key, nbytes / seconds) for key, nbytes in sent.items()],
@@ -65,13 +67,15 @@ class TrafficMeter:
         )
 
 
-def _work(now: StageStatus, before: StageStatus, seconds: float) -> StageWork:
+def _work(now: StageStatus, before: StageStatus, seconds: float, emitted: int) -> StageWork:
     """Return a stage's load between two readings. A filter that falls behind needs more time than
-    it has had, and one that catches up less."""
+    it has had, and one that catches up less. It has `emitted` so many bytes in its life."""
     taken = max(0, now.taken_events - before.taken_events)
     come = max(0, taken + now.queue_length - before.queue_length)
     busy = max(0.0, now.busy_seconds - before.busy_seconds) * (come / taken if taken else 1.0)
     cpu = max(0.0, now.cpu_seconds - before.cpu_seconds)
+    events = come / seconds
+    output = events * emitted / max(1, now.taken_events)
     return StageWork(
-        now.channel, come / seconds, busy / seconds, cpu / seconds, now.state_bytes or 0
+        now.channel, events, busy / seconds, cpu / seconds, now.state_bytes or 0, output
     )
