@@ -58,6 +58,11 @@ def port_of(node: str) -> str:
     return fitted(node.removesuffix(_PORT), LONGEST_NODE_NAME - 80) + _PORT
 
 
+def host_of_port(node: str) -> str:
+    """The process whose HTTP port a node acts for. A port joins once for each invited member."""
+    return node.removeprefix(f"~{member_of(node)}:").removesuffix(_PORT)
+
+
 def is_port(node: str) -> bool:
     return node.endswith(_PORT)
 

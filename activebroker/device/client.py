@@ -114,6 +114,8 @@ class Device:
     Raises InvalidOption, InvalidName, LogInUse, LogDamaged and LogUnavailable. It needs no broker.
     """
 
+    _is_site = False
+
     def __init__(
         self,
         url: str | Sequence[str],
@@ -286,7 +288,7 @@ class Device:
     def _sender(self, lane: Lane) -> Sender:
         if lane not in self._senders:
             connection = Connection(self._hub, lane.channel, lane.name)
-            uplink = Uplink(lane, *self._pace, random.random, self._runs_filters)
+            uplink = Uplink(lane, *self._pace, random.random, self._runs_filters, self._is_site)
             self._senders[lane] = Sender(uplink, connection, self._changed)
         return self._senders[lane]
 

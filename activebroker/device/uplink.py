@@ -85,6 +85,7 @@ class Uplink:
         interval: float,
         jitter: Callable[[], float],
         run_filters: bool = False,
+        is_site: bool = False,
     ) -> None:
         self.lane, self.loans = lane, Loans(lane, run_filters)
         self.offload_to = ""  # the broker that the port has yet to give the filters to
@@ -96,7 +97,7 @@ class Uplink:
         self.waits_for = ""  # what holds the events up at the port
         self.selection = EVERYTHING
         self._unlent = EVERYTHING  # the selection if the automatic filters were at the broker
-        self._heartbeat, self._interval = heartbeat, interval
+        self._heartbeat, self._interval, self._is_site = heartbeat, interval, is_site
         self._next: int | None = None  # the event that the port expects; None: ask it
         self._sent = lane.published  # this run, or an earlier one, may have sent those before it
         self._sent_before_ahead = self._sent  # its value if the work sent ahead is refused
@@ -219,6 +220,7 @@ class Uplink:
             "offload": (loans.wanted or not loans.held) and self.offload_to,
             "memo": state.memo,
             "running": self._is_running,
+            "site": self._is_site,
             "dropped": state.dropped,
             "saved": state.saved + saved,
         }

@@ -34,7 +34,7 @@ async def noted(
         offset = clock_offset(upload, contacts.last(names), began, wall)
         times = began, time.monotonic(), upload.heartbeat
         counts = upload.published, max(0, upload.published - taken), upload.saved
-        contacts.heard(names, Contact(upload.spool, *times, *counts, offset, has_left))
+        contacts.heard(names, Contact(upload.spool, *times, *counts, offset, has_left, upload.site))
 
     with contacts.waiting(names):
         try:

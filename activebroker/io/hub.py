@@ -90,6 +90,12 @@ class Options(TlsOptions, kw_only=True, frozen=True):
     interval: Annotated[float, Meta(ge=0.01, le=3600)] = 5.0
 
 
+class SiteDevice(Device):
+    """The client of a site's sink. The hub's status calls it a site."""
+
+    _is_site = True
+
+
 class HubSink(SpoolingSink):
     guarantee = "exactly once"
     portable = False
@@ -124,7 +130,7 @@ class HubSink(SpoolingSink):
         path = self._spool_path(context)
         tls = options.ssl_context() if options.has_files else None
         open_device = partial(
-            Device,
+            SiteDevice,
             self._urls,
             "none" if self._bad_token else options.token,
             name=DEVICE,

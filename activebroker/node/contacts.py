@@ -27,6 +27,7 @@ class Contact(NamedTuple):
     saved: int
     clock_offset: float | None
     has_left: bool
+    is_site: bool = False
 
 
 class Refusal(NamedTuple):
@@ -86,6 +87,7 @@ class Contacts:
                 saved=each.saved,
                 clock_offset=each.clock_offset,
                 has_left=each.has_left,
+                is_site=each.is_site,
             )
             for names, each in self._contacts.copy().items()
         ]

@@ -26,6 +26,7 @@ class NodeContext:
     voters: tuple[str, ...] = ()  # the brokers with a copy of the directory, if that is replicated
     contacts: Contacts | None = None  # of the HTTP port that this node acts for
     wall_clock: Callable[[], float] | None = None  # for the status only
+    unread: Callable[[], dict[int, float]] = dict  # likewise: seconds, by a subscription's inlet
     cut_from: Callable[[], tuple[str, ...]] = tuple  # see `NodeStatus`
     cores: int = 1  # that its filters can use
 

@@ -497,6 +497,7 @@ class Node(Components):
         self.inlets.streams.tick(bool(self.moves.under_way()))
         self.stages.tick(self.peers.links)
         self.inlets.tick()
+        self.orders.lags.tick()
         if not self.orphaned:
             self.closed.review()
         self.outlets.sets.prune(self.plane.outlets)

@@ -45,6 +45,7 @@ from activebroker.node.stage.stage import Stage
 from activebroker.node.stage.states import StageState
 from activebroker.node.state_readers import StateReaders
 from activebroker.node.status.counters import counters
+from activebroker.node.status.lags import Lags
 from activebroker.node.status.totals import totals
 from activebroker.node.status.traffic import TrafficMeter
 from activebroker.pickling.imports import missing_modules
@@ -145,6 +146,7 @@ class Orders:
         self.switches = Switches(plane, inlets)
         self.backlogs = Backlogs(plane)
         self.connectors = NodeConnectors(plane.context)
+        self.lags = Lags(plane, outlets, self.connectors.activities)
         self._lookups = LogLookups(plane)
         self._states = StateReaders(plane)
         self._keys = KeyGrants(plane)
@@ -379,7 +381,7 @@ class Orders:
                 if (clock := self._context.wall_clock) is not None:
                     found = replace(found, clock=clock())
                 activities, cut = dict(self.connectors.activities), self._context.cut_from()
-                return replace(found, connectors=activities, cut_from=cut)
+                return replace(found, connectors=activities, cut_from=cut, lags=self.lags.rows())
             case ReportTraffic():
                 return self._meter.report(
                     order, self._stages.cpu_seconds + self._context.cpu_seconds

@@ -1,7 +1,7 @@
 """What a fabric looks like from outside: its status as numbers, as rates, and as tables."""
 
 from activebroker.observe.explanation import explanation, hops, placement
-from activebroker.observe.findings import Finding
+from activebroker.observe.finding import Finding
 from activebroker.observe.report import (
     Channel,
     Derivation,

@@ -5,123 +5,34 @@ Describe the kind in the docstring of `Finding`, which is part of docs/reference
 A finding has a `command` only if that command would work at the time of the status.
 """
 
-import shlex
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from typing import Literal
-
-import msgspec
 
 from activebroker.core.errors import Cause, NameTaken
-from activebroker.core.names import is_port, member_of
-from activebroker.observe.devices import by_name
+from activebroker.core.limits import REPLICAS
+from activebroker.core.names import host_of_port, is_port, member_of
+from activebroker.observe.delays import delays, stalls
+from activebroker.observe.finding import Finding
+from activebroker.observe.look import WRONG_CLOCK, Look
 from activebroker.observe.times import duration, offset, timestamp
 from activebroker.protocol.members import EXPIRED
-from activebroker.protocol.status import ConnectorStatus, DeviceStatus, StageStatus, Status
+from activebroker.protocol.status import ConnectorStatus, Status
 
 HOUR, DAY = 3600.0, 86400.0
-WRONG_CLOCK = 60.0  # seconds of offset from which a device's clock is reported
 RECENT_GAP = HOUR
+LOST_PACKETS, LOST_SHARE = 10, 0.03  # from which a link is reported: both must be reached
 # Seconds before its end at which a token is reported: one that is in use, and any other.
 EXPIRY_IN_USE, EXPIRY = 7 * DAY, DAY
 HUB = "activebroker+"  # begins the URL of a site's sink
 BAD_TOKEN = Cause.UNKNOWN_TOKEN, Cause.REVOKED, Cause.EXPIRED, Cause.REPLACED, Cause.NOT_ALLOWED
 
 
-class Finding(msgspec.Struct, frozen=True):
-    """Something that needs attention. Programs go by `kind` and `subject`, not by `text`.
-
-    `device_silent`
-        A device has missed a heartbeat or is absent. One that has closed is reported after a day.
-    `wrong_clock`
-        The clock of a device or broker differs from the brokers' by a minute or more.
-    `wrong_times`
-        A window, join or pattern does not believe a supplier's event times. It is a warning from
-        30 s after the last such time, and ends after 10 min.
-    `name_taken`, `device_refused`
-        A device was refused in the last 75 s: a clone, or one without its channel or its right.
-    `token_expiring`, `token_expired`
-        A member's token ends within a week, if it is in use, or else within a day; or has ended.
-    `old_token_in_use`
-        A member's replaced token is still in use.
-    `hub_unreachable`, `hub_token_refused`, `spool_lost`
-        The sink of a site cannot deliver to its hub, or has lost events of its spool.
-    `stalled`
-        A filter has waited over 30 s for a supplier or a table.
-    `gap`, `dead_letters`
-        A channel has had a gap in the last hour, or keeps dead letters.
-    `filter_waits`, `log_failed`, `connector_failed`, `actor_failed`
-        A filter, log, source, sink or pool does not run.
-    `no_answer`, `data_directory`, `no_majority`
-        A process hangs; a broker is absent or cannot store changes; no majority of them works.
-    `link_down`
-        A broker and another process have not reached each other directly for 5 s.
-    `not_finalized`, `other_versions`
-        An upgrade is not finalised; a filter runs with other versions of its packages.
-    """
-
-    kind: str
-    severity: Literal["error", "warning"]  # an error holds events up, or loses them
-    subject: str  # the name of the device, member, broker, channel or connector to look at
-    channel: str  # empty if it concerns none
-    text: str
-    remedy: str = ""
-    command: str = ""  # that carries the remedy out
-
-
-class Look:
-    """A status, with what several checks need of it."""
-
-    def __init__(self, status: Status, address: str) -> None:
-        self.status = status
-        self.now = status.time or time.time()  # an earlier release's directory gives no time
-        brokers = (each.address for each in status.members if each.broker and each.address)
-        self._address = address or next(brokers, "")
-        self.channels = {each.name: each for each in status.channels}
-        self.devices = sorted((e for each in status.channels for e in each.devices), key=by_name)
-        self.stages = [stage for node in status.nodes.values() for stage in node.stages]
-        self._devices = {(each.channel, each.supplier): each for each in self.devices}
-
-    def findings(self) -> list[Finding]:
-        found = dict.fromkeys(each for check in CHECKS for each in check(self))
-        return sorted(found, key=lambda each: each.severity != "error")
-
-    def command(self, name: str, *arguments: str) -> str:
-        """Return a command line for this fabric; empty if no broker can be dialled."""
-        dashes = ["--"] * any(each.startswith("-") for each in arguments)
-        words = ["activebroker", name, self._address, *dashes, *arguments]
-        return shlex.join(words) if self._address else ""
-
-    def forget(self, device: DeviceStatus | None) -> tuple[str, str]:
-        """Return the remedy and the command that give a device up, if that is possible now."""
-        if device is None or not (device.can_forget or device.absent_since is not None):
-            return "", ""
-        command = self.command("forget", device.channel, device.supplier)
-        return f"If {device.supplier!r} will not return, forget it.", command
-
-    def device(self, channel: str, supplier: str) -> DeviceStatus | None:
-        """Return the device that a filter's supplier stands for. Steps prefix its name."""
-        parts, seen = supplier.split("/"), {channel}
-        for name in (upstream := [channel]):
-            for start in range(len(parts)):
-                if found := self._devices.get((name, "/".join(parts[start:]))):
-                    return found
-            if own := self.channels.get(name):
-                parents = sorted({own.parent or name, *own.branches} - seen)
-                seen.update(parents)
-                upstream += parents
-        return None
-
-    def heard(self, device: DeviceStatus) -> str:
-        if not (last := device.last_heard or device.absent_since):
-            return "is open"
-        return f"was last heard {duration(max(0, self.now - last))} ago, at {timestamp(last)}"
-
-
 def findings(status: Status, address: str = "") -> list[Finding]:
     """Return what needs attention, errors first. Commands name the broker at `address`."""
-    return Look(status, address).findings()
+    look = Look(status, address)
+    found = list(dict.fromkeys(each for check in CHECKS for each in check(look)))
+    found += dict.fromkeys(delays(look, found))
+    return sorted(found, key=lambda each: each.severity != "error")
 
 
 def _brokers(look: Look) -> Iterator[Finding]:
@@ -136,6 +47,11 @@ def _brokers(look: Look) -> Iterator[Finding]:
         for copy in data.copies:
             if copy.trouble:
                 yield Finding("data_directory", "error", copy.name, "", copy.trouble)
+    elif len(status.registrars) < REPLICAS:
+        for name in status.lost_brokers:
+            text = f"Broker {name!r} was declared dead. The fabric may not survive another loss."
+            remedy = "If it runs, repair its network. Otherwise start it, or another broker."
+            yield Finding("broker_lost", "warning", name, "", text, remedy)
     brokers = [each for each in status.members if each.broker]
     for name in (each.name for each in brokers):
         if abs(ahead := status.nodes[name].clock_offset or 0) >= WRONG_CLOCK:
@@ -149,11 +65,16 @@ def _brokers(look: Look) -> Iterator[Finding]:
         yield Finding("not_finalized", "warning", "", "", text, remedy, command)
 
 
+def _ends(*nodes: str) -> tuple[str, ...]:
+    """Return the ends of a link in order. The nodes of an HTTP port count as its process."""
+    return tuple(sorted(host_of_port(each) if is_port(each) else each for each in nodes))
+
+
 def _links(look: Look) -> Iterator[Finding]:
     status = look.status
     members = {e.name: e for e in status.members if not status.nodes[e.name].error}
-    cuts = ((name, peer) for name in members for peer in status.nodes[name].cut_from)
-    for pair in sorted({tuple(sorted(cut)) for cut in cuts if cut[1] in members}):
+    cuts = (_ends(name, peer) for name in members for peer in status.nodes[name].cut_from)
+    for pair in sorted({each for each in cuts if len({*each} & members.keys()) == 2}):
         one, other = sorted((members[name] for name in pair), key=lambda each: not each.broker)
         if not one.broker:
             continue  # programs need not be able to dial each other
@@ -164,6 +85,22 @@ def _links(look: Look) -> Iterator[Finding]:
         places = " and ".join(each.address for each in (one, other) if each.address)
         remedy = f"Check the network and the firewalls{f' for {places}' * bool(places)}."
         yield Finding("link_down", "warning", other.name, "", text, remedy)
+
+
+def _lossy_links(look: Look) -> Iterator[Finding]:
+    nodes, worst = look.status.nodes, dict[tuple[str, ...], float]()
+    for name, node in nodes.items():
+        for peer, link in node.links.items():
+            is_up = peer in nodes and peer not in node.cut_from and not nodes[peer].error
+            if is_up and link.traffic.resent_packets >= LOST_PACKETS:
+                share = link.traffic.resent_packets / max(1, link.traffic.packets)
+                pair = _ends(name, peer)
+                worst[pair] = max(worst.get(pair, 0.0), share)
+    for (one, other), share in sorted(worst.items()):
+        if share >= LOST_SHARE:
+            text = f"The link between {one!r} and {other!r} loses packets: {share:.0%} were resent."
+            remedy = "Check the network between them, and whether it is overloaded."
+            yield Finding("link_lossy", "warning", other, "", text, remedy)
 
 
 def _filters(look: Look) -> Iterator[Finding]:
@@ -187,7 +124,8 @@ def _filters(look: Look) -> Iterator[Finding]:
         if one.error and one.url.startswith(HUB) and one.state == "retrying":
             yield _site(one)
         elif one.error:
-            text = f"{one.kind.capitalize()} {one.name!r} is {one.state}: {one.error}"
+            state = "has failed" if one.state == "failed" else f"is {one.state}"
+            text = f"{one.kind.capitalize()} {one.name!r} {state}: {one.error}"
             yield Finding("connector_failed", "error", one.name, one.channel, text)
 
 
@@ -202,37 +140,6 @@ def _site(sink: ConnectorStatus) -> Finding:
         return Finding("spool_lost", "error", *about, f"{site}: {sink.error}", remedy)
     text = f"{site} does not get its events to its hub. {sink.error}"
     return Finding("hub_unreachable", "error", *about, text)
-
-
-def _stalls(look: Look) -> Iterator[Finding]:
-    for stage in look.stages:
-        if stage.stall:
-            yield _stall(look, stage)
-
-
-def _stall(look: Look, stage: StageStatus) -> Finding:
-    device = None if stage.tables else look.device(stage.channel, stage.waits_for)
-    remedy, command = look.forget(device)
-    if device is not None and not remedy and (device.clock_offset or 0) <= -WRONG_CLOCK:
-        # It keeps publishing, so an idle_timeout would not help.
-        text = (
-            f"Events of {stage.channel!r} wait for device {device.supplier!r}, which holds the "
-            f"watermark back, has a clock that is {offset(device.clock_offset or 0)}, and "
-            f"{look.heard(device)}."
-        )
-        return Finding("stalled", "error", device.supplier, stage.channel, text, "Set its clock.")
-    if device is None or not remedy:
-        subject = stage.tables or (device.supplier if device else stage.waits_for)
-        text = stage.stall + (f" The device {look.heard(device)}." if device else "")
-        return Finding("stalled", "error", subject, stage.channel, text)
-    text = (
-        f"Events of {stage.channel!r} wait for device {device.supplier!r}, which holds the "
-        f"watermark back and {look.heard(device)}."
-    )
-    if device.state == "present" and device.heartbeat:
-        text += f" It may only be idle: its heartbeat is {duration(device.heartbeat)}."
-    remedy = f"Give the filter an idle_timeout. {remedy}"
-    return Finding("stalled", "error", device.supplier, stage.channel, text, remedy, command)
 
 
 def _wrong_times(look: Look) -> Iterator[Finding]:
@@ -262,7 +169,7 @@ def _devices(look: Look) -> Iterator[Finding]:
     for each in look.devices:
         about, device = (
             (each.supplier, each.channel),
-            f"Device {each.supplier!r} of {each.channel!r}",
+            f"{'Site' if each.is_site else 'Device'} {each.supplier!r} of {each.channel!r}",
         )
         # A device that has closed may wake on a schedule.
         is_asleep = each.state == "closed" and look.now - (each.last_heard or 0) < DAY
@@ -300,10 +207,7 @@ def _refusals(look: Look) -> Iterator[Finding]:
 
 def _user(node: str) -> str:
     """A port joins once for each token, under a name that means nothing to an operator."""
-    if not is_port(node):
-        return node
-    host = node.removeprefix(f"~{member_of(node)}:").rpartition("/")[0]
-    return f"clients of the HTTP port of {host!r}"
+    return f"clients of the HTTP port of {host_of_port(node)!r}" if is_port(node) else node
 
 
 def _tokens(look: Look) -> Iterator[Finding]:
@@ -337,11 +241,12 @@ def _tokens(look: Look) -> Iterator[Finding]:
 CHECKS: tuple[Callable[[Look], Iterator[Finding]], ...] = (
     _brokers,
     _links,
+    _lossy_links,
     _filters,
     _tokens,
     _refusals,
     _wrong_times,
-    _stalls,
+    stalls,
     _devices,
     _losses,
 )

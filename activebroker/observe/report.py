@@ -9,7 +9,8 @@ from msgspec.structs import asdict
 from activebroker.core import decoding
 from activebroker.core.wrong_clocks import SupplierClock
 from activebroker.matching import Interest
-from activebroker.observe.findings import Finding, findings
+from activebroker.observe.finding import Finding
+from activebroker.observe.findings import findings
 from activebroker.protocol.gaps import GapRecord
 from activebroker.protocol.history import AnswerStatus
 from activebroker.protocol.specs import DIRECT
@@ -168,6 +169,7 @@ class Derivation(msgspec.Struct, frozen=True):
     migration: tuple[int, int] | None = None
     wrong_clocks: tuple[SupplierClock, ...] = ()
     is_unsettled: bool = False
+    laggards: tuple[str, ...] = ()  # during a `stall`, all suppliers that hold the watermark back
 
 
 class Part(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 
 from activebroker.observe.cells import plain
-from activebroker.observe.findings import Finding
+from activebroker.observe.finding import Finding
 
 MOST_OF_A_KIND = 5
 _STYLES = {"error": "red", "warning": "yellow"}

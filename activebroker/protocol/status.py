@@ -79,6 +79,7 @@ class StageStatus(msgspec.Struct, frozen=True, gc=False):
     migration: tuple[int, int] | None = None  # ahead of a change: the keys so far, and all
     wrong_clocks: tuple[SupplierClock, ...] = ()  # the first 100
     is_unsettled: bool = False  # its checkpoint, or a subscriber's, has yet to cover what it did
+    laggards: tuple[str, ...] = ()  # the first 100 suppliers that cause a `stall`
 
 
 class PartStatus(msgspec.Struct, frozen=True):
@@ -97,6 +98,9 @@ class Traffic(msgspec.Struct):
 
     plain_bytes: int = 0
     sent_bytes: int = 0
+    # In the last 30 s, on a connection that this process has dialled to another machine.
+    packets: int = 0
+    resent_packets: int = 0
 
 
 class LinkStatus(msgspec.Struct, frozen=True):
@@ -172,6 +176,7 @@ class ContactStatus(msgspec.Struct, frozen=True, gc=False):
     saved: int
     clock_offset: float | None  # see `DeviceStatus`
     has_left: bool  # the device has closed its supplier
+    is_site: bool = False
 
 
 class RefusalStatus(msgspec.Struct, frozen=True):
@@ -194,6 +199,20 @@ class TokenStatus(msgspec.Struct, frozen=True):
     old_users: tuple[str, ...] = ()  # if it is about a replaced token: the processes that use that
 
 
+class LagStatus(msgspec.Struct, frozen=True, gc=False):
+    """A party that is behind. A `step` has yet to process events that it has got, a `subscriber`
+    has yet to take or to acknowledge them, and a `source` or a `consumer` has yet to read them.
+    In a `hang`, a step takes no further event."""
+
+    kind: str
+    channel: str  # that a step makes, or a subscriber reads; of a source, its reader's id
+    outlet: int = 0  # that waits for the subscriber
+    subscriber: str = ""
+    inlet: int = 0  # of the step or the subscriber; 0 while the subscriber is away
+    node: str = ""  # of that inlet
+    seconds: float = 0.0  # that the oldest of those events has waited
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """A node's own counters, or why it did not tell them."""
 
@@ -213,6 +232,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     clock: float | msgspec.UnsetType = msgspec.UNSET
     clock_offset: float | None = None  # seconds by which it is ahead of the brokers' median
     cut_from: tuple[str, ...] = ()  # the members that it has not reached directly for a while
+    lags: list[LagStatus] = []
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -277,6 +297,7 @@ class DeviceStatus(msgspec.Struct, frozen=True, gc=False):
     heartbeat: float | None = None  # seconds between its messages while it is idle
     clock_offset: float | None = None  # seconds by which its clock is ahead of the brokers'
     can_forget: bool = False  # it is absent, or has been silent for long enough
+    is_site: bool = False  # it passes on the events of another fabric, with devices of its own
 
 
 class ChannelStatus(msgspec.Struct, frozen=True, gc=False):
@@ -468,6 +489,7 @@ class Status(msgspec.Struct, frozen=True):
     time: float = 0.0  # the median of the brokers' clocks, in seconds since 1970
     refusals: list[RefusalStatus] = []
     tokens: list[TokenStatus] = []
+    lost_brokers: list[str] = []  # that were declared dead, and that no broker has replaced
 
 
 def why_not_stored(status: Status, channel: str) -> str:

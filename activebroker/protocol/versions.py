@@ -53,9 +53,20 @@ ADDITIONS: dict[str, Added] = {
     "Derive.lends": Added(DEFAULTS, ignorable=True),
     #
     # The status
+    **dict.fromkeys(
+        ("StageWork.output", "Traffic.packets", "Traffic.resent_packets"),
+        Added(DEFAULTS, ignorable=True),
+    ),
     "ReportStatus.like": Added(DEFAULTS, ignorable=True),
     "StageStatus.is_unsettled": Added(DEFAULTS, ignorable=True),
-    "NodeStatus.cut_from": Added(DEFAULTS, ignorable=True),
+    **dict.fromkeys(
+        ("NodeStatus.cut_from", "NodeStatus.lags", "LagStatus", "StageStatus.laggards"),
+        Added(DEFAULTS, ignorable=True),
+    ),
+    **dict.fromkeys(
+        ("ContactStatus.is_site", "DeviceStatus.is_site", "Status.lost_brokers"),
+        Added(DEFAULTS, ignorable=True),
+    ),
 }
 
 

@@ -185,6 +185,7 @@ class Runtime:
         self._ended: ActiveBrokerError | None = None  # what every call gets from then on
         self._complaints = Complaints(log)
         self._supplies, self._subscriptions = self._effects.supplies, self._effects.subscriptions
+        self._node.context.unread = self._subscriptions.unread
         self._thread = threading.Thread(target=self._run, name=f"node {self.name}", daemon=True)
         try:
             self._thread.start()

@@ -83,6 +83,7 @@ class Upload(Struct, frozen=True, kw_only=True):
         _about("Seconds since events were last acknowledged, after a failed upload."),
     ] = None
     running: Annotated[bool, _about("This run of the program has had a receipt.")] = False
+    site: Annotated[bool, _about("For the status: it passes on another fabric's events.")] = False
     dropped: Annotated[Count, _about("For the status: events that were dropped.")] = 0
     saved: Annotated[Count, _about("For the status: bytes that selections have left out.")] = 0
     clock: Annotated[

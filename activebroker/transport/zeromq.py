@@ -46,6 +46,7 @@ from activebroker.transport.hello import (
     own_version,
 )
 from activebroker.transport.identities import UNNAMED, Identities, name_in
+from activebroker.transport.loss import LossMeter
 from activebroker.transport.newcomers import Newcomers
 from activebroker.transport.pieces import MARK, Cutter, Joiner
 from activebroker.transport.poller import Watch, is_readable
@@ -84,6 +85,7 @@ class ZeroMQTransport:
             text = f"compression is True, False, or None for automatic; got {compression!r}."
             raise InvalidOption(text, option="compression")
         self.traffic: dict[str, Traffic] = {}
+        self._loss = LossMeter(self.traffic)
         self._compression = compression
         self._busy = self._busy_before = 0.0  # seconds of compression: in all, before this turn
         self._codecs: dict[str, Codec] = {}
@@ -137,6 +139,7 @@ class ZeroMQTransport:
             elif self._gate is not None:
                 self._gate.ready(ready)
         self._dialler.look(self._dialled_by)
+        self._loss.look(time.monotonic())
         return arrivals
 
     def transmit(self, peer: str, address: str | None, frames: Sequence[Outgoing]) -> None:
@@ -181,6 +184,7 @@ class ZeroMQTransport:
 
     def forget(self, peer: str) -> None:
         self._unix.forget(peer)
+        self._loss.forget(peer)
         self._joiners.pop(peer, None)
         self.identities.seen.pop(peer, None)
         self._dialled_keys.pop(peer, None)
@@ -335,6 +339,8 @@ class ZeroMQTransport:
                 peer = sender
             elif len(parts) == 2 and parts[0].bytes == WHO_ARE_YOU:
                 self._dialler.answered(peer, parts[1].bytes.decode(errors="replace"))
+                if not is_local(_host_in(parts[1])):
+                    self._loss.watch(peer, int(parts[1].get(zmq.SRCFD)))
                 continue
             try:
                 if (message := self._unpacked(source, peer, parts)) is not None:

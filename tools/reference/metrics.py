@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 
 from activebroker.http import series
-from activebroker.observe.findings import Finding
+from activebroker.observe.finding import Finding
 from tools.reference.api import source_of
 from tools.reference.comments import comments_at
 from tools.reference.docstrings import DOCS, inline, markdown, table

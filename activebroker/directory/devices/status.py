@@ -95,6 +95,7 @@ def _heard(row: DeviceStatus, contact: ContactStatus, time: float) -> DeviceStat
         clock_offset=contact.clock_offset,
         can_forget=row.can_forget or contact.silence >= forgettable_after(contact),
         backlog=contact.backlog,
+        is_site=contact.is_site,
         saved=max(row.saved, contact.saved),
     )
 

@@ -205,6 +205,8 @@ class Membership:
             )
         self.losses.succeeded(member.name)
         self._members[member.name] = member
+        if member.replica and (lost := self._context.lost_brokers):  # it returns, or replaces one
+            del lost[member.name if member.name in lost else next(iter(lost))]
         if body.workers:
             self._context.with_workers[member.name] = None
         if member.is_broker and member.name not in self._ranks:
@@ -305,6 +307,8 @@ class Membership:
         if is_failure and not self._has_ended() and not (invited and invited.ended):
             log.warning("process %r is lost: it does not answer; %s", node, self._graph.at(node))
             is_broker = self._members[node].is_broker or bool(self._members[node].pool)
+            if self._members[node].replica and not self._members[node].site:
+                self._context.lost_brokers[node] = None
             self.broker_deaths += is_broker
             self.program_deaths += not is_broker
         answers = node in self._members and self._members[node] is self._cut_off

@@ -77,6 +77,7 @@ class DirectoryContext:
         self.unconfirmed = stored is not None  # by a majority of the data directories
         self.excused: dict[str, None] = {}  # from having a copy: they leave, or theirs has differed
         self.leaving: dict[str, None] = {}  # members whose filters are moved off them
+        self.lost_brokers: dict[str, None] = {}  # that could have a copy, and have no successor
         self.with_workers: dict[str, None] = {}  # members that a filter's crash does not end
         self.pools: dict[str, Pool] = {}
         self.expected_sinks: dict[str, Expectation] = {}  # that hold sources, by broker

@@ -124,6 +124,7 @@ def report(
         data=data,
         pools=list(pools),
         protocol=context.protocol,
+        lost_brokers=list(context.lost_brokers),
         tokens=[*_tokens(context.invited.values()), *_old_tokens(context)],
     )
     names = tuple(context.members)

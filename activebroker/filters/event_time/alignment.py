@@ -46,6 +46,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_all: bool = False  # and it adds that no more of that finite input will come
     above: Watermarks = ()  # of the steps above, if there is news; they hold after the work's items
     disorder: tuple[Disorder, ...] = ()  # that those steps cause
+    overdue: float | None = None  # asks for the `laggards` whose watermark is before this time
 
     @property
     def all_came(self) -> bool:
@@ -62,6 +63,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     latest: float = 0.0  # in that unit, the watermark of the supplier that is furthest ahead
     holder: str = ""  # the supplier that holds the watermark back
     expected: bool = False  # the holder is a declared one
+    laggards: tuple[str, ...] | None = None  # if the facts have asked for them; the slowest first
     waiting: int = 0  # events
     ahead: tuple[str, ...] = ()  # suppliers that have to wait, since too many events do
     wrong_clocks: tuple[SupplierClock, ...] = ()

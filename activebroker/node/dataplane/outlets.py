@@ -104,6 +104,7 @@ class Outlets:
         self._ending: dict[int, list[OnLength]] = {}  # by outlet, see `await_length`
         self.blocked: dict[int, None] = {}  # supplier outlets that were not ready
         self.blocked_since: dict[int, float] = {}
+        self.active: dict[int, None] = {}  # outlets that may have sent events since `Lags` looked
         self._progressing: set[int] = set()  # outlets whose progress has a timer
         self.sets = SetIndexes(plane.context)
         self.read_ahead = StatePrefetcher(plane)
@@ -614,6 +615,7 @@ class Outlets:
 
     def _wait_if_blocked(self, outlet: Outlet) -> None:
         """If a supplier's outlet is not ready, remember to tell its user when it is."""
+        self.active[outlet.id] = None
         self.holds.watch(outlet)
         if outlet.supplier is not None and not outlet.ready:
             self.blocked[outlet.id] = None
@@ -650,6 +652,7 @@ class Outlets:
         outlet.totals.suppliers -= outlet.supplier is not None
         self._plane.accounts.close(outlet.totals, self._context.now)
         self.holds.remove(id)
+        self.active.pop(id, None)
         if id in self._progressing:
             self._progressing.remove(id)
             self._context.effects.append(CancelTimer(("progress", id)))

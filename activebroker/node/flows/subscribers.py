@@ -168,6 +168,13 @@ class Subscriber:
             return self._owes()
         return bool(self.retained)
 
+    def owed_offsets(self) -> Offsets:
+        """Return how far the subscriber was given events that it has yet to acknowledge."""
+        if self.retains:
+            return {supplier: offset for supplier, offset, _ in self.retained}
+        owes = self.tracks and self._owes()
+        return {name: self.sent[name] for name in self.owed if name in self.sent} if owes else {}
+
     def _owes(self) -> bool:
         while self.owed:
             supplier, _ = self.owed.popitem()

@@ -2,12 +2,14 @@
 
 import math
 
+from activebroker.core.lag import Lag
 from activebroker.core.timeouts import STALL_WARNING
 from activebroker.core.wrong_clocks import SupplierClock
 from activebroker.filters.event_time.alignment import Standing
 from activebroker.filters.event_time.placeholders import PARENT, SOURCE, stem_of
 
 REPETITION = 600.0  # seconds before the same warning is logged again
+SAMPLES = 15  # of the watermarks, and of the laggards, in the time before a stall is reported
 NEW_CLOCKS = 5.0  # seconds between two warnings about different suppliers' clocks
 
 
@@ -19,8 +21,10 @@ class WatermarkStalls:
         self.text = ""  # while it stalls
         self.warnings: list[str] = []  # to be logged
         self._channel = channel
-        self._since = math.inf
-        self._start = self._goal = -math.inf
+        self.laggards: tuple[str, ...] = ()  # all suppliers that cause the stall
+        self._lag: Lag[tuple[float, float]] = Lag()  # the watermark, and the fastest supplier's
+        self._holder, self._held_at = "", -math.inf  # during a stall; the watermark at first
+        self._asked, self._has_question = -math.inf, False  # for the laggards
         self._logged = "", -math.inf
         self._clocks_logged, self._clocks = -math.inf, set[str]()
         self._silent_since, self._silence_logged = math.inf, False
@@ -37,18 +41,24 @@ class WatermarkStalls:
                 self.warnings.append(f"Channel {self._channel!r} is silent. {standing.silence}")
         follows_clock = standing.all_idle and not standing.silent
         if not (works and standing.waiting and standing.holder) or standing.more or follows_clock:
-            self.text, self._since = "", math.inf
+            self.text = self._holder = ""
+            self._lag.marks.clear()
             return math.inf
         watermark = -math.inf if standing.seconds is None else standing.seconds
-        self._goal = min(self._goal, standing.latest)  # a wrong time may have been taken back
-        if self._since > now or (watermark > self._start and watermark >= self._goal):
-            self.text, self._since = "", now
-            self._start, self._goal = watermark, standing.latest
-        if now < (due := self._since + STALL_WARNING):
-            return due
+        # The latest time falls if a wrong one is taken back.
+        self._lag.advance(lambda was: was[0] < watermark >= min(was[1], standing.latest))
+        self._lag.add(now, (watermark, standing.latest), STALL_WARNING / SAMPLES)
+        # A stall lasts if the next holder is nearly as far behind, until the watermark moves again.
+        lasts = self.text and (standing.holder != self._holder or watermark == self._held_at)
+        if (left := STALL_WARNING / (2 if lasts else 1) - self._lag.seconds(now)) > 0:
+            self.text = self._holder = ""
+            return now + left
         if standing.holder.endswith(PARENT) and standing.idle_timeout is not None:
             return math.inf  # it is reported when it is released
         is_new = not self.text
+        if standing.holder != self._holder:
+            self.laggards, self._holder, self._held_at = (), standing.holder, watermark
+            self._asked, self._has_question = -math.inf, True
         self.text = (
             f"Events of channel {self._channel!r} have waited over {STALL_WARNING:g} s for "
             f"{_cause(standing)}"
@@ -57,6 +67,20 @@ class WatermarkStalls:
             self.warnings.append(self.text)
             self._logged = self.text, now
         return math.inf
+
+    def take_question(self) -> bool:
+        """Whether the runner has to name the laggards now, even if no event comes."""
+        has_question, self._has_question = self._has_question, False
+        return has_question
+
+    def overdue(self, now: float) -> float | None:
+        """Return the watermark that all suppliers should have reached long ago, if it is time to
+        ask for those that have not."""
+        if not (self.text and self._lag.marks) or now < self._asked + STALL_WARNING / SAMPLES:
+            return None
+        self._asked, marks = now, self._lag.marks
+        old = [latest for at, (_, latest) in marks if now - at >= STALL_WARNING / 2]
+        return old[-1] if old else None
 
     def _warn_of_clocks(self, wrong: tuple[SupplierClock, ...], now: float) -> None:
         new = [each for each in wrong if each.supplier not in self._clocks]
@@ -71,7 +95,7 @@ class WatermarkStalls:
 
     def released(self, placeholder: str, seconds: float) -> None:
         """Note that the watermark no longer waits for a parent."""
-        self._since = math.inf
+        self._lag.marks.clear()
         self.warnings.append(
             f"Events of channel {self._channel!r} have waited {seconds:g} s for the parent "
             f"{stem_of(placeholder)!r}, which has had no supplier. The watermark now advances "

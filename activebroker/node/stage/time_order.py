@@ -222,6 +222,7 @@ class TimeOrder(InputOrder):
             by_supplier=self.by_supplier,
             above=tuple(self._above.values()),
             disorder=self._spec.input.disorder,
+            overdue=self.stalls.overdue(self._now),
         )
         self._above, self._drained = {}, ()
         self._sending, self._to_send = self._to_send, ()
@@ -241,6 +242,8 @@ class TimeOrder(InputOrder):
         if self.standing.sidelined - standing.sidelined:  # its right event has ended the silence
             self._last = self._now
         self.standing, self._review_at = standing, None
+        if standing.laggards is not None:
+            self.stalls.laggards = standing.laggards
         if not (standing.frozen or standing.undecided):
             self._unsaved.clear()
         for supplier, span in standing.unwanted.items():
@@ -291,6 +294,9 @@ class TimeOrder(InputOrder):
         times = [self._hold(), self._review(caught_up), self._look(), self._ask(), self._release()]
         times.append(self._review_clocks())
         times.append(self.stalls.look(self.standing, now, takes and not self._replays))
+        if self.stalls.take_question():
+            self._news = True
+            times.append(now)
         if self._timer <= now:
             self._timer = math.inf
         if self.closing or (first := min(times)) >= self._timer:

@@ -1,5 +1,7 @@
 """A node's own part of what `fabric.status()` reports."""
 
+from msgspec.structs import replace
+
 from activebroker.node.dataplane.plane import Plane
 from activebroker.node.links.peers import Peers
 from activebroker.node.moves.participant import MoveParticipant
@@ -60,8 +62,7 @@ def counters(
 def _traffic(peers: Peers, peer: str) -> Traffic:
     """Return the traffic with a peer. The registrar has no connection of its own, so its link
     counts the connections to brokers that carry only its frames."""
-    others = (name for name in list(peers.traffic) if name not in peers.links)
-    found = [
-        peers.traffic.get(each, Traffic()) for each in (others if peer == REGISTRAR else [peer])
-    ]
+    if peer != REGISTRAR:
+        return replace(peers.traffic.get(peer, Traffic()))
+    found = [each for name, each in peers.traffic.copy().items() if name not in peers.links]
     return Traffic(sum(e.plain_bytes for e in found), sum(e.sent_bytes for e in found))

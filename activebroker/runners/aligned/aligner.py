@@ -6,6 +6,7 @@ depends neither on batches nor on arrival. Which suppliers count is a decision: 
 introduction.
 """
 
+import heapq
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -37,6 +38,7 @@ from activebroker.runners.aligned.waiting import (
 )
 
 REMEMBERED = 1000  # suppliers whose streams have ended
+MOST_LAGGARDS = 100  # that a status names
 NEVER: Place = (math.inf, "", 0)
 
 
@@ -383,6 +385,11 @@ class Aligner:
 
     def counting(self) -> list[str]:
         return [name for name, each in self.merge.suppliers.items() if each.counts]
+
+    def laggards(self, time: float) -> tuple[str, ...]:
+        """Return the slowest suppliers that hold the watermark before a time."""
+        found = heapq.nsmallest(MOST_LAGGARDS, ((self._earliest(n), n) for n in self.counting()))
+        return tuple(name for earliest, name in found if earliest < time)
 
     def stream_of(self, name: str) -> int:
         """The number of a supplier's stream; 0 if it has none now."""

@@ -570,6 +570,9 @@ class AlignedRunner(FilterRunner):
             latest=float(aligner.goal / timing.scale.elapsed(1)),
             holder=holder if aligner.counts(holder) and not aligner.awaits_end else "",
             expected=aligner.is_expected(holder),
+            laggards=None
+            if facts.overdue is None
+            else aligner.laggards(facts.overdue * timing.scale.elapsed(1)),
             awaited=aligner.awaited,
             delayed=aligner.delayed if timing.flushes else (),
             ahead=aligner.ahead(timing.watermark.max_waiting),

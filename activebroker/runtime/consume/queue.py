@@ -255,6 +255,11 @@ class EventQueue:
         self.rows, self.attend, self.offer = iter(()), lambda: None, None
         self.end(error)
 
+    def waited(self, now: float) -> float:
+        """Seconds for which the first batch has waited; 0 if nothing waits."""
+        with self._lock:
+            return now - (self._backlog.oldest or now)
+
     def left(self, now: float) -> float | None:
         """Seconds until the first batch has waited for too long; None if nothing waits."""
         with self._lock:

@@ -39,6 +39,11 @@ class Subscriptions:
         self._post = post
         self._unpaid: list[DeliverShared] = []  # to free them takes time, too
 
+    def unread(self) -> dict[int, float]:
+        """Return by inlet the seconds for which events have waited for their consumer."""
+        now = time.monotonic()
+        return {inlet: each.waited(now) for inlet, each in self.queues.copy().items()}
+
     def deliver(self, effect: Deliver) -> None:
         if (queue := self.queues.get(effect.inlet)) is None:
             return

@@ -1,6 +1,6 @@
 """A process that reaches any broker continues: nobody is declared dead, and results are exact."""
 
-from itertools import combinations
+from itertools import combinations, permutations
 
 import pytest
 from scene_for_tests import COUNTED, Scene
@@ -56,6 +56,35 @@ def test_any_one_link_may_fail(pair, at):
     continues(scene, *job)
     scene.net.run_for(40)
     assert not any(scene.host(each).node.forwarding.hops.detours for each in HOSTS)
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        pytest.param(pair, marks=[pytest.mark.slow] * (pair != ("east", "hub")))
+        for pair in permutations(HOSTS, 2)
+    ],
+    ids=str,
+)
+def test_any_one_link_may_fail_in_one_direction(pair):
+    scene = Scene(replicated=True)
+    job = counting(scene)
+    scene.net.network.cut(*pair, 30)
+    continues(scene, *job)
+    scene.net.run_for(40)
+    assert not any(scene.host(each).node.forwarding.hops.detours for each in HOSTS)
+
+
+def test_a_dead_broker_is_named_until_it_returns():
+    scene = Scene(replicated=True)
+    scene.net.run_for(3)
+    scene.net.crash("dallas")
+    scene.net.run_for(15)
+    (found,) = findings(scene.ask("west", ReportStatus()))
+    assert (found.kind, found.subject) == ("broker_lost", "dallas")
+    scene.net.start("dallas")
+    scene.net.run_for(10)
+    assert not findings(scene.ask("west", ReportStatus()))
 
 
 @pytest.mark.slow
