@@ -80,7 +80,7 @@ class Guard:
         session = None
         try:
             if path not in ("/healthz", "/readyz"):  # probes use any name, and learn nothing
-                self._check_site(headers)
+                self._check_site(headers, is_asset=path.startswith(ASSETS))
             if not is_public(path):
                 scope["credential"] = self._credential(scope, headers)
                 session = scope["session"] = await self._sessions.of(scope["credential"])
@@ -101,15 +101,17 @@ class Guard:
         finally:
             session.requests -= 1
 
-    def _check_site(self, headers: dict[bytes, str]) -> None:
-        """Against DNS rebinding, which needs a name, and against requests of other sites' pages."""
+    def _check_site(self, headers: dict[bytes, str], is_asset: bool) -> None:
+        """Against DNS rebinding, which needs a name, and against requests of other sites' pages.
+
+        Any site may load the page's scripts, so that behind a proxy they can show this refusal."""
         place = headers.get(b"host", "localhost").lower()
         if (host := _name_in(place)) is not None and host not in self._hosts:
             text = f"This port does not answer to the name {host!r}: add it to --http-hosts."
             raise Refusal(421, "AccessDenied", text)
         origin = headers.get(b"origin")
         known = f"http://{place}", f"https://{place}", *self._options.origins
-        if origin is not None and origin.lower() not in known:
+        if origin is not None and origin.lower() not in known and not is_asset:
             text = f"Pages of {origin!r} may not use this port: add it to --http-origins."
             raise Refusal(403, "AccessDenied", text)
 

@@ -1,11 +1,10 @@
 """The page in a real Chromium."""
 
 import re
-from contextlib import contextmanager
 from itertools import combinations, pairwise
 
 import pytest
-from browser_for_tests import chromium
+from browser_for_tests import card, chromium, column_of, opened
 from devices_for_tests import PlainDevice
 from http_for_tests import KEY, client, embedded, served
 from page_for_tests import Large, Numbered, Order, Shy, take
@@ -39,39 +38,6 @@ def browser():
 @pytest.fixture(autouse=True)
 def brisk(monkeypatch):
     monkeypatch.setattr(watcher, "SHORTEST", 0.3)
-
-
-@contextmanager
-def opened(browser, url, credential=KEY):
-    """It fails if a script raises, breaks the page's policy, or asks another site."""
-    with browser.new_context(reduced_motion="reduce") as context:
-        page, faults = context.new_page(), []
-        page.on("pageerror", lambda error: faults.append(error.stack))
-        page.on("dialog", lambda dialog: (faults.append(dialog.message), dialog.dismiss()))
-        page.on("console", lambda said: "Security" in said.text and faults.append(said.text))
-        page.on("request", lambda e: e.url.startswith(url.split("#")[0]) or faults.append(e.url))
-        page.goto(url)
-        if credential:
-            page.get_by_label("Key or token").fill(credential)
-            page.keyboard.press("Enter")
-        yield page
-        assert not faults
-
-
-def card(page, name):
-    return page.get_by_role("button", name=re.compile(f"^{name}"))
-
-
-def open_tab(page, name, tab):
-    card(page, name).click()
-    page.get_by_role("tab", name=tab).click()
-
-
-def column_of(page, locator):
-    """The heading of the column over which something is drawn."""
-    x = locator.bounding_box()["x"]
-    columns = [each for each in page.locator(".column").all() if each.bounding_box()["x"] <= x]
-    return columns[-1].locator("b").inner_text()
 
 
 @pytest.mark.slow
@@ -344,6 +310,12 @@ def test_advice_is_shown_and_then_what_auto_saves(browser):
         fabric.apply(shrinking(step), at="hub")
         with filming(fabric, step), opened(browser, fabric.url) as page:
             expect(page.locator(".advice")).to_contain_text(f"give '{step}' at='supplier'")
+            page.get_by_role("button", name="Dismiss").click()
+            page.reload()
+            expect(card(page, "filter ")).to_be_visible()
+            expect(page.locator(".advice")).to_be_empty()
+            page.evaluate("localStorage.clear()")
+            expect(page.locator(".advice")).to_contain_text("at='supplier'")
             fabric.apply(shrinking(step), at=ab.Auto())
             card(page, "filter .* at the suppliers.*saves").click()
             expect(page.locator(".placed")).to_contain_text("at its suppliers, which saves")

@@ -23,7 +23,7 @@ export async function refreshDevices() {
 
 function open(list) {
   openTab(state.tab);
-  changed({ list, search: null });
+  changed({ list: { ...list, opener: document.activeElement }, search: null });
   refreshDevices();
 }
 
@@ -36,6 +36,15 @@ function ask(changes) {
   refreshDevices();
 }
 
+/** Escape clears the box, and closes the list only if that is empty. */
+function onkeydown(event) {
+  if (event.key !== "Escape") return;
+  event.preventDefault();
+  if (!event.target.value) return;
+  event.stopPropagation();
+  ask({ text: (event.target.value = "") });
+}
+
 export function deviceList({ query, found, problem }) {
   const hasChannels = new Set(found?.rows.map((each) => each.channel)).size > 1;
   const end = found && found.start + found.rows.length;
@@ -43,7 +52,7 @@ export function deviceList({ query, found, problem }) {
   return [
     h(".bar",
       h("label.where", icon("search"),
-        h("input", { type: "search", "aria-label": "Find devices", placeholder: "Name, channel or state", maxlength: 200, value: query.text, oninput: (event) => ask({ text: event.target.value }) })),
+        h("input", { type: "search", "aria-label": "Find devices", placeholder: "Name, channel or state", maxlength: 200, value: query.text, onkeydown, oninput: (event) => ask({ text: event.target.value }) })),
       h("span.muted", { role: "status" }, !found ? "Loading…" : found.count > PAGE ? `${whole(found.start + 1)} to ${whole(end)} of ${whole(found.count)}` : counted(found.count, "device")),
       found?.count > PAGE && [turn("Previous", found.start - PAGE, !found.start), turn("Next", end, end >= found.count)]),
     h("p.problem", problem),
@@ -58,7 +67,7 @@ function row(device, hasChannel) {
   const has = (...kinds) => ({ flagged: kinds.some((each) => device.findings.includes(each)) });
   const notes = [...new Set(device.findings.map((each) => NOTES[each] ?? (each === "device_silent" || each === "wrong_clock" ? "" : each.replaceAll("_", " "))))].filter(Boolean);
   return h("tr", { key: `${device.channel} ${device.supplier}` },
-    h("th", { scope: "row" }, device.supplier, hasChannel && h("small", device.channel)),
+    h("th", { scope: "row" }, device.supplier, device.is_site && h("small", "a site"), hasChannel && h("small", device.channel)),
     h("td", { class: has("device_silent") }, device.state, notes.map((each) => h("small.flagged", each))),
     h("td", { class: has("device_silent"), title: device.last_heard && new Date(device.last_heard * 1000).toLocaleString() }, device.heard || "–"),
     h("td.backlog", whole(device.backlog), device.dropped > 0 && h("small.flagged", `${whole(device.dropped)} dropped`)),

@@ -2,7 +2,7 @@
 
 import { channelPath, get, post } from "./api.js";
 import { h } from "./dom.js";
-import { duration } from "./format.js";
+import { counted, duration } from "./format.js";
 import { icon } from "./icons.js";
 import { CONSUMER, SUPPLIER } from "./layout.js";
 import { section } from "./overview_tab.js";
@@ -37,7 +37,7 @@ export function moveTab(node) {
     const onchange = () => set({ chosen: several && checked ? others : [...others, place] });
     return h("label.choice", { key: place },
       h("input", { type: several ? "checkbox" : "radio", name: "place", checked, onchange }),
-      h("span", place), present.includes(place) && h("small", "now"));
+      h("span", place), present.includes(place) && h("small", node.at_devices ? `now, at ${counted(node.at_devices, "device")}` : "now"));
   }
 
   const last = moves.findLast((each) => each.node === node.id);
@@ -46,6 +46,7 @@ export function moveTab(node) {
     h("form.move", { onsubmit },
       h("fieldset", h("legend", several ? `Brokers for its ${details.key_groups} key groups` : "Move it while events flow, to"),
         (several ? brokers : [SUPPLIER, ...brokers, CONSUMER]).map(choice)),
+      isNew && node.at_devices > 0 && h("p.notice", `This takes the filter off ${counted(node.at_devices, "device")}. They will then send its whole input.`),
       h("button.primary", { disabled: mine.isBusy || !isNew }, mine.isBusy ? "Moving…" : "Move")),
     h("p.problem", { role: "alert" }, mine.problem),
     story ? told(node, story) : h("p.muted", "After a move, its messages are shown here."),

@@ -4,7 +4,7 @@ import { channelPath, get } from "./api.js";
 import { predicate, pythonLines } from "./code.js";
 import { openDevices } from "./devices.js";
 import { h } from "./dom.js";
-import { bytes, passing, percent, placeName, rate, whole } from "./format.js";
+import { bytes, counted, passing, percent, placeName, rate, whole } from "./format.js";
 import { icon } from "./icons.js";
 import { asking, edgesInto, nodeOf, state } from "./state.js";
 import { isPressed } from "./wires.js";
@@ -34,7 +34,7 @@ export function overviewTab(node) {
 
 function rates(node, edges) {
   const sum = (name) => (edges.every((each) => each[name] === null) ? null : edges.reduce((total, each) => total + each[name], 0));
-  const tiles = edges.length ? [["offered", "Offered", sum("offered_rate")], ["sent", "Sent to it", sum("sent_rate")]] : [];
+  const tiles = edges.length ? [["offered", "Offered", sum("offered_rate")], ["sent", node.at_devices ? "Sent on" : "Sent to it", sum("sent_rate")]] : [];
   if (node.kind === "filter" || node.kind === "channel") tiles.push(["out", edges.length ? "Forwarded" : "Published", node.rate]);
   return h(".tiles", tiles.map(([name, label, value]) =>
     h(".tile", h("small", label), h("b", rate(value)), sparkline(state.history.map((each) => each[name])))));
@@ -56,7 +56,7 @@ function applied(node, edge, own, why) {
   const chip = (text) => h("p.chip.whole", { class: { plain: text === "TRUE" || text === "FALSE" } }, predicate(text));
   return section(`Applied at ${where}`,
     chip(edge.predicate),
-    h("p.muted",
+    node.at_devices > 0 ? h("p.muted", `The filter runs on ${edge.predicate === "TRUE" ? "all events" : "the events that pass"}, at ${counted(node.at_devices, "device")}. They send only its results. It runs at ${Object.keys(node.places).join(", ")} for other suppliers.`) : h("p.muted",
       share !== null && `${percent(share)} of the events pass. `,
       node.kind === "filter" && (node.runs === "exact" ? "It is exact: the filter's Python need not run. " : "The filter runs on those. "),
       edge.via.length > 0 && `For suppliers that have a relay, it is applied at ${edge.via.join(", ")}. `),

@@ -24,7 +24,10 @@ function tabsOf({ kind, feeders, failed }) {
 
 export function closePanel() {
   if (state.search) return changed({ search: null });
-  if (state.list) return changed({ list: null });
+  if (state.list) {
+    (state.list.opener?.isConnected ? state.list.opener : document.querySelector("#search"))?.focus();
+    return changed({ list: null });
+  }
   document.querySelector('.area .card[aria-pressed="true"]')?.focus();
   if (state.selected) select("");
 }

@@ -46,14 +46,19 @@ export function searchBox() {
     h("kbd", { "aria-hidden": true }, "/"));
 }
 
+function device([name, channel, presence]) {
+  return h("li", { key: `device ${channel} ${name}` }, h("button", { onclick: () => openDevices({ text: name, channel }) },
+    icon("devices"), h("span.lines", h("b", name), h("small", `Device of ${channel}`)), h("span.lines.end", h("span", presence))));
+}
+
 export function matches({ text, found, problem }) {
   if (problem) return h("p.problem", problem);
   if (!found) return h("p.muted", "Searching…");
   const more = found.count > found.first.length;
   return [
-    h("p.muted", { role: "status" }, more ? `The busiest ${found.first.length} of ${whole(found.count)}. Search for a name, a place or a part of a predicate.` : `${whole(found.count)} found.`),
-    found.devices > 0 && h("button", { onclick: () => openDevices({ text }) }, icon("devices"), `Show ${counted(found.devices, "device")}`),
-    h("ul.matches", found.first.map(({ node, edge }) =>
+    h("p.muted", { role: "status" }, more ? `The busiest ${found.first.length} of ${whole(found.count)}. Search for a name, a place or a part of a predicate.` : `${whole(found.count + found.devices)} found.`),
+    found.devices > found.first_devices.length && h("button", { onclick: () => openDevices({ text }) }, icon("devices"), `Show ${counted(found.devices, "device")}`),
+    h("ul.matches", found.first_devices.map(device), found.first.map(({ node, edge }) =>
       h("li", { key: node.id }, h("button", { onclick: () => select(node.id) },
         icon(node.kind),
         h("span.lines",

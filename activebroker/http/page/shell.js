@@ -1,5 +1,6 @@
 // The frame of the page: its header, and what stands below it.
 
+import { advice } from "./advice.js";
 import { openDevices, openFindings } from "./devices.js";
 import { h } from "./dom.js";
 import { amount, bytes, percent, rate, whole } from "./format.js";
@@ -19,8 +20,7 @@ export function shell() {
   return h(".shell", { key: "shell", class: { stale: problem } },
     header(),
     h(".warnings", { role: "alert" }, problem ? h("p", `${problem} Trying again${overview ? "; these are the last numbers" : ""}.`) : overview?.findings.length > 0 && verdict(overview)),
-    h(".advice", { "aria-live": "polite" }, Object.entries(overview?.advice ?? {}).map(([pipeline, text]) =>
-      h("p", { key: pipeline }, icon("placement"), h("span", h("b", `Pipeline ${pipeline} could send less`), text)))),
+    advice(overview?.advice ?? {}),
     h(".body",
       h("main", { "aria-label": "The fabric" },
         h(".area", { created: (area) => sizes.observe(area) },
@@ -55,6 +55,7 @@ function header() {
       plural(totals.consumers, "consumer"),
     ]),
     overview && searchBox(),
+    !problem && overview?.findings.length === 0 && h("span.healthy", { role: "status", title: overview.verdict }, icon("passes"), "Healthy"),
     h("span.pace", { class: { lost: problem }, title: "Larger fabrics are read more rarely" }, problem ? "offline" : pace),
     identity && h("button.quiet", { onclick: logOut }, identity.member ? `Log out ${identity.member}` : "Log out"),
   );

@@ -4,7 +4,7 @@ import { channelPath, stream } from "./api.js";
 import { h } from "./dom.js";
 import { whole } from "./format.js";
 import { changed, hooks, onLeaving, openTab, state } from "./state.js";
-import { rootOf, traceLater } from "./trace_tab.js";
+import { isUnchanged, rootOf, traceLater } from "./trace_tab.js";
 
 const KEPT = 60;
 let tail = null; // {where, draft, rows, stop, isOpen, problem, said}
@@ -42,7 +42,7 @@ export function tailTab(node) {
     onLeaving(() => (tail.stop?.abort(), (tail = null)));
     if (!node.waits && !(state.overview && rootOf(node).waits)) begin(node);
   }
-  const traces = state.overview && rootOf(node).note === node.note;
+  const traces = state.overview && (isUnchanged(node) ? "Trace" : "Trace an input");
   return [
     h("form.bar", { onsubmit: (event) => (event.preventDefault(), begin(node)) },
       h("label.where", h("span", "where"),
@@ -64,11 +64,11 @@ function example(rows) {
 function event({ key, event: { content, supplier, seq, time } }, traces) {
   const isRecord = content?.constructor === Object;
   const value = (each) => h(`span.${typeof each === "string" ? "string" : "number"}`, JSON.stringify(each));
-  const trace = () => (traceLater(content, supplier), openTab("Trace"));
+  const trace = () => (traceLater(traces === "Trace" ? { content, supplier } : null), openTab("Trace"));
   return h("li", { key },
     h(".about",
       h("time", new Date(time / 1e6).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit", fractionalSecondDigits: 3 })),
       h("span", `${supplier} #${seq}`),
-      traces && h("button.link", { onclick: trace }, "Trace")),
+      traces && h("button.link", { onclick: trace }, traces)),
     h("code", isRecord ? Object.entries(content).map(([name, each]) => [h("span.pair", h("span.muted", `${name}: `), value(each)), " "]) : value(content)));
 }

@@ -1,6 +1,6 @@
 // Where a pasted event would be dropped, and by which condition.
 
-import { channelPath, get, post } from "./api.js";
+import { channelPath, get, post, stream } from "./api.js";
 import { predicate } from "./code.js";
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
@@ -8,8 +8,9 @@ import { section } from "./overview_tab.js";
 import { changed, edgesInto, nodeOf, onLeaving, select, state } from "./state.js";
 
 const drafts = new Map(); // by channel: {event, supplier, isTraced}
-let tab = null; // {problem, isBusy}
-let coming = null; // an event from the tail
+const NEXT = "the next event";
+let tab = null; // {problem, said, isBusy}
+let coming = null; // from the tail: a draft, or NEXT
 
 function wayTo(node) {
   const [edge] = edgesInto(node.id);
@@ -17,7 +18,30 @@ function wayTo(node) {
 }
 
 export const rootOf = (node) => wayTo(node)[0];
-export const traceLater = (content, supplier) => (coming = { event: JSON.stringify(content, null, 1), supplier });
+export const isUnchanged = (node) => !wayTo(node).some((each) => each.changes);
+
+const draftOf = ({ content, supplier }) => ({ event: JSON.stringify(content, null, 1), supplier, isTraced: true });
+
+/** Trace an event when the tab opens; without one, the next that is published. A result's own input is not kept. */
+export const traceLater = (event) => (coming = event ? draftOf(event) : NEXT);
+
+async function traceNext(root, draft) {
+  const [mine, stop] = [tab, new AbortController()];
+  onLeaving(() => stop.abort());
+  mine.said = `Waiting for the next event of ${root.channel}…`;
+  try {
+    for await (const [kind, data] of stream(channelPath(root.channel, "sample"), {}, stop.signal)) {
+      if (kind !== "message") continue;
+      mine.said = `This is the latest event of ${root.channel}. The input of a result is not kept.`;
+      run(root, Object.assign(draft, draftOf(data)));
+      break;
+    }
+  } catch (error) {
+    Object.assign(mine, { said: "", problem: error.message });
+  }
+  stop.abort();
+  changed();
+}
 
 /** The plainest value that fits a JSON Schema. */
 function blank(schema) {
@@ -41,7 +65,8 @@ async function run(root, draft) {
 function open(root) {
   tab = {};
   onLeaving(() => ((tab = null), (state.trace = null)));
-  if (coming) drafts.set(root.channel, { ...coming, isTraced: true });
+  if (coming) drafts.set(root.channel, coming === NEXT ? { event: "", supplier: "" } : coming);
+  if (coming === NEXT) traceNext(root, drafts.get(root.channel));
   coming = null;
   if (drafts.get(root.channel)?.isTraced) run(root, drafts.get(root.channel));
   if (drafts.has(root.channel)) return;
@@ -69,6 +94,7 @@ export function traceTab(node) {
       h(".bar",
         h("label.where", h("span", "supplier"), h("input", { placeholder: root.feeders.find((each) => each.kind === "supplier")?.name ?? "", ...field("supplier") })),
         h("button.primary", tab.isBusy ? "Tracing…" : "Trace it"))),
+    tab.said && h("p.muted", tab.said),
     h("p.problem", { role: "alert" }, tab.problem),
     h("div", { role: "status" }, state.trace && result(node, state.trace)),
   ];

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from activebroker.http.views.topology import Topology
 from activebroker.observe.devices import by_name
-from activebroker.observe.findings import Finding
+from activebroker.observe.finding import Finding
 from activebroker.observe.times import duration, offset
 from activebroker.protocol.status import DeviceStatus
 
@@ -19,6 +19,7 @@ Order = Literal["attention", "name", "heard", "backlog", "clock", "saved"]
 class DeviceRow(BaseModel):
     channel: str
     supplier: str
+    is_site: bool
     state: str = Field(description="present, silent, absent or closed.")
     last_heard: float | None = Field(description="Seconds since 1970.")
     heard: str = Field(description="How long ago that is.")
@@ -75,6 +76,7 @@ def device_list(
         DeviceRow(
             channel=each.channel,
             supplier=each.supplier,
+            is_site=each.is_site,
             state=each.state,
             last_heard=last,
             heard=f"{duration(max(0, now - last))} ago" if last else "",

@@ -1,9 +1,9 @@
 """The part of the topology that one page shows. Where there is too much, it has groups.
 
-More than 12 subscribers of a channel are grouped by filter and place, as are the channels after the
-first 12. A few with failures, gaps or back-pressure keep their own rows. The filters of one
-`derive_each` are one card. In a chain of more than four filters, a step at the same place as the
-step above it is a slim card, with its predicate beside it.
+More than 12 subscribers of a channel are grouped by filter and place, as are more than 3 consumers,
+and the channels after the first 12. A few with failures, gaps or back-pressure keep their own rows.
+The filters of one `derive_each` are one card. In a chain of more than four filters, a step at the
+same place as the step above it is a slim card, with its predicate beside it.
 """
 
 from collections.abc import Iterable
@@ -17,6 +17,7 @@ from activebroker.observe.catalogue import STAND_INS
 from activebroker.protocol.status import ChannelStatus
 
 ALONE = 12  # that one vertex feeds; with more, they are grouped
+CONSUMERS = 3  # likewise
 GROUPS = 6  # of one vertex; with more, only their kinds and places tell groups apart
 ROWS = 60  # after which all the rest is grouped
 NOTABLE = 3  # of a crowd, shown by themselves since something is wrong with them
@@ -46,6 +47,7 @@ class Node(BaseModel):
     )
     rate: float | None = Field(default=None, description="Events a second that it puts out.")
     runs: str = Field(default="", description="Of a filter: exact, Python, Spark, or its operator.")
+    changes: bool = Field(default=False, description="Its events may differ from its input.")
     failed: int = 0
     gaps: int = 0
     trouble: str = ""
@@ -111,14 +113,19 @@ class Outline:
         self.vertices[vertex.id] = vertex
         is_full = len(self.hops) >= ROWS
         alone, crowd = sorted(vertex.out, key=lambda hop: hop.below.kind != "relay"), []
-        if len(alone) > (0 if is_full else ALONE):
+        consumers = [each for each in alone if each.below.kind == "consumer"]
+        is_crowded = len(alone) > (0 if is_full else ALONE)
+        if is_crowded or len(consumers) > CONSUMERS:
+            many = alone if is_crowded else consumers
             notable = (
-                e for e in alone if e.pressure or e.below.failed or e.below.gaps or e.below.trouble
+                e for e in many if e.pressure or e.below.failed or e.below.gaps or e.below.trouble
             )
             kept = {hop for hop, _ in zip(notable, range(NOTABLE), strict=False)}
-            kept |= {e for e in alone if e.below in self._pinned or e.below.id in self.vertices}
-            crowd = [each for each in alone if each not in kept]
-            alone = [each for each in alone if each in kept]
+            kept |= {e for e in many if e.below in self._pinned or e.below.id in self.vertices}
+            crowd = [each for each in many if each not in kept]
+            alone = [
+                e for e in alone if e in kept or not (is_crowded or e.below.kind == "consumer")
+            ]
         groups = _grouped(crowd)
         if not is_full:
             alone = alone + [hops[0] for hops in groups.values() if len(hops) == 1]
@@ -192,6 +199,7 @@ def node_of(vertex: Vertex) -> Node:
         count=vertex.count,
         rate=vertex.rate,
         runs=_runs(channel) if vertex.kind == "filter" else "",
+        changes=vertex.kind in ("filter", "table") and not channel.exact,
         failed=vertex.failed,
         gaps=vertex.gaps,
         trouble=vertex.trouble,

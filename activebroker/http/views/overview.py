@@ -7,16 +7,17 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import asdict
 from pydantic import BaseModel, Field
 
+from activebroker.directory.topology.parts import SUPPLIER
 from activebroker.http.views.devices import matching
 from activebroker.http.views.graph import Edge, Node, Outline, edge_of, node_of, total
 from activebroker.http.views.topology import Topology, Vertex, text_of
-from activebroker.observe.findings import Finding
+from activebroker.observe.finding import Finding
 from activebroker.observe.times import watermark
 from activebroker.observe.verdict import verdict
 from activebroker.protocol.status import DeviceStatus, EndedMove, MoveStatus, PoolStatus
 from activebroker.runners.partitioned.part import MERGER
 
-LISTED, OF_A_KIND = 50, 20
+LISTED, OF_A_KIND, NAMED_DEVICES = 50, 20, 5
 
 
 class Notice(BaseModel):
@@ -132,6 +133,7 @@ class Matches(BaseModel):
     count: int
     first: list[Match] = Field(description="Those with failures, then the busiest.")
     devices: int = Field(description="The number of devices that match.")
+    first_devices: list[tuple[str, str, str]] = Field(description="Name, channel and state.")
 
 
 def overview(topology: Topology, focus: str, interval: float) -> Overview:
@@ -185,8 +187,9 @@ def search(topology: Topology, text: str, group: str, focus: str) -> Matches:
         )
         for e in heapq.nsmallest(LISTED, found, rank)
     ]
-    devices = 0 if group else len(matching(topology, text))
-    return Matches(count=len(found), first=first, devices=devices)
+    devices = [] if group else matching(topology, text)
+    named = [(each.supplier, each.channel, each.state) for each in devices[:NAMED_DEVICES]]
+    return Matches(count=len(found), first=first, devices=len(devices), first_devices=named)
 
 
 def _move(topology: Topology, move: EndedMove | MoveStatus) -> Move:
@@ -232,7 +235,7 @@ def _details(vertex: Vertex, pools: list[PoolStatus]) -> Details:
     lookups = sum(each.state_lookups for each in stages)
     return Details(
         id=vertex.id,
-        at=channel.at if is_own else "",
+        at="" if not is_own else SUPPLIER if channel.at_devices else channel.at,
         instead=channel.instead if is_own else "",
         placed=[each.placed for each in vertex.automatic],
         own=[text_of(hop.own or hop.wants) for hop in vertex.into],

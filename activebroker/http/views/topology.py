@@ -12,15 +12,17 @@ from typing import Literal
 
 from activebroker.core.errors import UnknownChannel
 from activebroker.core.escaping import encodable
-from activebroker.core.names import pool_of
+from activebroker.core.names import host_of_port, is_port, member_of, pool_of
 from activebroker.directory.topology.parts import CONSUMER, SUPPLIER
 from activebroker.http.views.meter import Meter
 from activebroker.matching import Interest
-from activebroker.observe.findings import Look
+from activebroker.observe.findings import findings
+from activebroker.observe.look import Look
 from activebroker.protocol.specs import LOG
 from activebroker.protocol.status import ChannelStatus, ConnectorStatus, StageStatus, Status
 from activebroker.runners.partitioned.part import MERGER, PARTITIONER
-from predicate_extract import TRUE, Predicate
+from predicate_extract import TRUE, Call, Const, Field, Predicate, Term
+from predicate_extract.algebra.substitution import replaced
 
 Kind = Literal["channel", "filter", "table", "log", "sink", "relay", "consumer", "group"]
 
@@ -89,7 +91,7 @@ class Vertex:
 class Topology:
     def __init__(self, status: Status, meter: Meter) -> None:
         self.status, self.look = status, Look(status, "")
-        self.findings = self.look.findings()
+        self.findings = findings(status)
         self._pools = {each.name for each in status.pools}
         self.brokers = [each.name for each in status.members if each.broker]
         self.vertices: dict[str, Vertex] = {}
@@ -116,7 +118,7 @@ class Topology:
         for vertex in shown:
             _mark_pipeline(vertex, vertex.channel.pipeline)
         roots = (each for each in shown if each.kind == "channel")
-        self.roots = sorted(roots, key=lambda e: (not e.pipeline, e.pipeline, e.id))
+        self.roots = sorted(roots, key=_rank_of_root)
         self.places: dict[str, set[tuple[str, str]]] = {}  # by pipeline, its steps with theirs
         for step in (each for each in self._open.values() if each.pipeline):
             self.places.setdefault(step.pipeline, set()).add((step.name, step.at))
@@ -205,7 +207,13 @@ class Topology:
             if (hop := hops.get(key := (each.node, each.where, each.right))) is None:
                 id = f"consumer {each.inlet} {each.node}"
                 vertex = Vertex(
-                    id, "consumer", above.channel, each.node, {CONSUMER: 0}, [key[0]], 0
+                    id,
+                    "consumer",
+                    above.channel,
+                    _consumer_title(each.node),
+                    {CONSUMER: 0},
+                    [key[0]],
+                    0,
                 )
                 self.vertices[id] = vertex
                 hop = hops[key] = _hop(above, vertex, each.where, each.where, each.right)
@@ -261,6 +269,23 @@ class Topology:
             vertex.cpu = meter.rate((vertex.id, 1), seconds)
 
 
+def _rank_of_root(root: Vertex) -> tuple[bool, str, bool, str]:
+    """Sort by pipeline, and there put first the channels that have suppliers."""
+    return (
+        not root.pipeline,
+        root.pipeline,
+        not (root.channel.suppliers or root.connectors),
+        root.id,
+    )
+
+
+def _consumer_title(node: str) -> str:
+    """Return the name of a process; for an HTTP port's clients, their member and the broker."""
+    if not is_port(node):
+        return node
+    return f"{member_of(node) or 'HTTP'} via {host_of_port(node)}"
+
+
 def short_name(table: str) -> str:
     """The name of a table, without the digest that one of a file or a channel gets."""
     return re.sub(r"\.table-[0-9a-f]{10}$", "", table)
@@ -290,7 +315,20 @@ def predicate_in(wire: str | None) -> Predicate:
 @lru_cache(maxsize=1 << 14)
 def text_of(wire: str | None) -> str:
     """A predicate for people, cut to what they would read."""
-    return shortened(str(predicate_in(wire)))
+    return shortened(readable(predicate_in(wire)))
+
+
+def readable(predicate: Predicate) -> str:
+    """Return a predicate's text, with each look-up of a key that may be absent as a field."""
+    return str(replaced(predicate, _as_field))
+
+
+def _as_field(term: Term) -> Term | None:
+    match term:
+        case Call("get", (owner, Const(str() as key), Const(None))):
+            known = _as_field(owner) or owner
+            return known.step(key, keyed=False) if isinstance(known, Field) else None
+    return None
 
 
 def shortened(text: str, most: int = 2000) -> str:

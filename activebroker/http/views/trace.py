@@ -19,7 +19,14 @@ from activebroker.events import Batch, EventType, describe
 from activebroker.events.builder import with_header
 from activebroker.http.publisher import parsed_body
 from activebroker.http.views.graph import Outline
-from activebroker.http.views.topology import Hop, Topology, Vertex, predicate_in, shortened
+from activebroker.http.views.topology import (
+    Hop,
+    Topology,
+    Vertex,
+    predicate_in,
+    readable,
+    shortened,
+)
 from activebroker.matching.operands import Columns, Objects, has_objects
 from activebroker.matching.rights import described
 from activebroker.records import plain_rows
@@ -175,7 +182,7 @@ class _Way:
         if verdict.below not in self._shown:
             return verdict
         failed = [each for each in self._blamed(predicate) if each != FALSE][:NAMED]
-        verdict.conditions = [shortened(str(each), 300) for each in failed]
+        verdict.conditions = [shortened(readable(each), 300) for each in failed]
         for field in dict.fromkeys(field for each in failed for field in each.fields()):
             with suppress(LookupError, AttributeError, TypeError):
                 value = json.dumps(field.read_row(self._row), ensure_ascii=False)
