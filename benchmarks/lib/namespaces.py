@@ -9,7 +9,6 @@ root (CAP_NET_ADMIN and CAP_SYS_ADMIN), iproute2 and sysctl.
 `/dev/net/tun`. `.ci/nightly sites` runs the product on those links.
 """
 
-import ctypes
 import os
 import secrets
 import shutil
@@ -29,7 +28,6 @@ from typing import Any
 from benchmarks.lib.uplink import Uplink
 
 NAMES = Path("/run/netns")  # where `ip netns` keeps namespaces alive
-CLONE_NEWNET = 0x40000000  # the kind that `setns` expects
 SUBNET = "10.213.0"  # of the hosts; nobody outside sees it
 SITES = "10.214"  # each site has a subnet of it
 SITE_MBIT = 1000  # within a site
@@ -58,6 +56,21 @@ class Host:
     def command(self, *words: str) -> list[str]:
         """The command line that runs a program in this host."""
         return ["ip", "netns", "exec", self.namespace, *words]
+
+    def drop(self, *conditions: str) -> None:
+        """Drop the arriving packets that meet any of these conditions of nftables, such as
+        "ip saddr 10.213.0.2", and no others."""
+        if shutil.which("nft") is None:
+            raise NamespacesUnavailable("`nft` is not installed (package nftables)")
+        rules = "".join(f"iifname eth0 {each} drop; " for each in conditions)
+        chain = f"chain input {{ type filter hook input priority 0; {rules}}}"
+        _run(*self.command("nft", f"flush ruleset; table inet test {{ {chain}; }}"))
+
+    def renumbered(self, address: str) -> Host:
+        """Give the host another address in place of its own, and return it with that."""
+        _ip("-n", self.namespace, "addr", "del", f"{self.address}/24", "dev", "eth0")
+        _ip("-n", self.namespace, "addr", "add", f"{address}/24", "dev", "eth0")
+        return Host(self.name, self.namespace, address)
 
 
 def goodput(mbit: float) -> float:
@@ -148,11 +161,8 @@ def inside(pipe: Connection, host: Host, role: Callable[..., None], *arguments: 
 
 def enter(namespace: str) -> None:
     """Go to a namespace with this thread, and those that it starts from now on."""
-    libc = ctypes.CDLL(None, use_errno=True)  # `os.setns` needs Python 3.12
     with (NAMES / namespace).open() as opened:
-        if libc.setns(opened.fileno(), CLONE_NEWNET) != 0:
-            number = ctypes.get_errno()
-            raise OSError(number, f"cannot enter {namespace}: {os.strerror(number)}")
+        os.setns(opened, os.CLONE_NEWNET)
 
 
 # --- building and removing ----------------------------------------------------------------------

@@ -25,6 +25,17 @@ def await_suppliers(admin, count):
     until(are_open, "the suppliers are open", TIMEOUT)
 
 
+def await_silence(uplink):
+    """Wait until a spool has nothing more to report, which it does every 5 s."""
+
+    def is_silent():
+        before = uplink.total
+        time.sleep(7)
+        return uplink.total == before
+
+    until(is_silent, "the link is silent", TIMEOUT)
+
+
 def test_events_cross_a_filter_moves_and_nothing_is_lost_in_a_cut_and_three_kills(tmp_path):
     counts = {"pump": 0, "desk": 0}
 
@@ -135,7 +146,7 @@ def test_a_supplier_whose_offer_does_not_overlap_sends_nothing(tmp_path):
         # Each spool reports once that its channel has a first subscriber.
         admin("first = readings.subscribe(where=\"site = 'paris'\")")
         oslo, rome = world.uplinks.values()
-        time.sleep(3)  # for the acknowledgements of that
+        await_silence(oslo)
         before = oslo.total, rome.total
         admin("events = readings.derive(is_roman, at='supplier', name='roman').subscribe()")
         pump("publish(supplier, 'oslo', 0, 10, 5000)")
