@@ -450,7 +450,9 @@ def _has_ended(graph: Graph, channel: Derived, supplier: str) -> bool:
     # It has left before a restart. A filter that saves its instances would have one for it.
     if channel.checkpoint is None or channel.envelope.exact or channel.envelope.shared:
         return False
-    return not _is_saved_as_open(graph, channel, supplier)
+    # A stream that no checkpoint has reached is sent again when its supplier is back.
+    is_known = supplier in channel.checkpoint.inputs
+    return is_known and not _is_saved_as_open(graph, channel, supplier)
 
 
 def _is_saved_as_open(graph: Graph, channel: Derived, stream: str) -> bool:

@@ -21,7 +21,7 @@ Where the guarantees leave a result open, the checker asks for less:
 - Events may be lost upstream of a filter's state. Counts are exact before the loss, and rise by the
   right steps after it. Counts that span suppliers are not checked.
 - A supplier has a clone. It is checked as if its events might be lost, but none may be. Its counts
-  are not checked, nor the order of events that both may have sent.
+  are not checked, nor the order of events that both may have sent, or of one with a wrong time.
 - A filter is quarantined or stopped. The run had a cause at that filter or one that feeds it, and
   the output until then is right. A job upgrades a filter that has kept its place, and only reported
   events may be missing.
@@ -424,6 +424,8 @@ class Checker:
         sent it, or it is of a backlog from before the reader's time, which only one still had."""
         if not any(each.publisher.is_cloned for each in self._origins(row.trace)):
             return False
+        if count == 1 and row.n >= WRONG_TIME:  # it waits for the end of whichever stream has it
+            return True
         if self._is_owed(reader, row):
             return count > 0 and self._was_sent_twice(row, reader)
         return count <= 1
