@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from activebroker.filters.statedict import StateDict
     from activebroker.filters.tables.table import Table
     from activebroker.filters.transforms.map import FlatMap, Map
+    from activebroker.pickling.files import File
     from activebroker.rules.loader import NotLoaded, Rules, load_rules
     from activebroker.rules.sigma.loader import SigmaRules, load_sigma
     from activebroker.runners.results import Failure
@@ -73,6 +74,7 @@ __all__ = [
     "FIFOFilter",
     "Fabric",
     "Failure",
+    "File",
     "FlatMap",
     "Flow",
     "Gap",
@@ -140,6 +142,7 @@ _MODULES = {
     "activebroker.fabric.auto": "Auto",
     "activebroker.fabric.table_handle": "TableHandle View ViewOptions",
     "activebroker.filters": "FIFOFilter KeyedFilter",
+    "activebroker.pickling.files": "File",
     "activebroker.filters.event_time.settings": "Watermark",
     "activebroker.filters.needs": "Needs",
     "activebroker.filters.intercepts": "Flow Load Subscribers",

@@ -126,6 +126,15 @@ class Extraction:
     why_code: Reason | None = None
     changes_locally: bool = False
 
+    def _repr_pretty_(self, printer: Any, _cycle: bool) -> None:
+        """Show the predicate in a notebook, and the lines that weaken it."""
+        lines = [f"{self.name}: {self.predicate}{' (exact)' * self.exact}"]
+        lines += [f"  needs {', '.join(self.projection)}"] if self.projection else []
+        for each in self.reasons:
+            lines.append(f"  line {each.line}: {each.message}")
+            lines += [f"    {each.hint}"] * bool(each.hint)
+        printer.text("\n".join(lines))
+
     def to_dict(self) -> dict[str, Any]:
         """As plain data, with the predicate as a string and in the form that is sent to brokers."""
         return {

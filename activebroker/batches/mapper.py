@@ -21,6 +21,7 @@ from activebroker.filters.declarations import codes
 from activebroker.filters.transforms.transform import Mapped
 from activebroker.pickling.libraries import is_library
 from activebroker.runners.watch import WATCH
+from activebroker.shipping.payload import blame_step
 from activebroker.windows.condition import Condition, Test
 from predicate_extract import TRUE
 
@@ -164,8 +165,8 @@ class Mapper:
             # Also if it is loaded: a worker that repeats a job has to count the same hooks.
             WATCH.get().hook("on_start", self.load)
         except BaseException as error:  # noqa: BLE001 - user code
-            for row in every:
-                yield *parts(every[row : row + 1])[0], error
+            blame_step(error)
+            yield *parts(every[:1])[0], error
             return
         for first in every[::size]:
             yield from self._bisect(every[first : first + size], parts)

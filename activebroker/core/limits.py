@@ -72,6 +72,11 @@ MAX_ABSENT_SUPPLIERS = 10_000  # of a channel
 MAX_CLOSED_CHANNELS = 100
 MAX_FILTER_VERSIONS = 256  # of a channel: the first one, and the latest
 
+# Files of filters
+#: A larger one belongs on a volume that all places mount.
+MAX_FILE_BYTES = 32 << 30  # of an `ab.File`, or of the data files of a package
+MAX_FILES_IN_FOLDER = 10_000  # likewise
+
 # Predicates
 #: Predicates of subscribers or rules that go upstream as one simplified predicate. They go as a
 #: set. A relay or filter that serves more gets all events while several subscriptions arrive each

@@ -72,6 +72,7 @@ ROUTE_TIMEOUT = 2.0  # that a subscription, or a change of router, waits for its
 STORE_TIMEOUT = 5.0  # that a request waits for its changes to be stored
 COPY_LAG_WARNING = 3.0  # that a data directory takes for a write before it is behind
 COPY_REPLACEMENT_TIMEOUT = 30.0  # before a spare broker replaces an absent one
+UNUSED_FILE_TIMEOUT = 3600.0  # that a file is stored after its last filter or revision
 
 # Async filters
 CALL_TIMEOUT = 10.0  # for one attempt, by default

@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
+from activebroker.filters.source.pythons import PYTHON
+
 Content = dict[str, Any]
 _CLASSES: Mapping[str, type] = {
     "integer": int,
@@ -56,13 +58,19 @@ class _Condition:
         from predicate_extract.algebra.wire import from_json
         from predicate_extract.backends.compiled import compiled
 
-        self._holds = compiled(from_json(json.dumps(given["predicate"])))
+        self._is_foreign = given.get("python", PYTHON) != PYTHON
+        predicate = (
+            given["predicate"] if self._is_foreign else given.get("native", given["predicate"])
+        )
+        self._holds = compiled(from_json(json.dumps(predicate)))
         types = given.get("types", {}).items()
         self._classes = {key: {_CLASSES[name] for name in names} for key, names in types}
 
     def __call__(self, content: Content) -> bool | None:
         """None if the predicate raises, or if the port would first convert a value."""
         try:
+            if self._is_foreign and not as_json(content).isascii():
+                return None
             if self._classes:
                 content = {key: _fit(content[key], own) for key, own in self._classes.items()}
             return bool(self._holds(content))

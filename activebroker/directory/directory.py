@@ -48,6 +48,7 @@ from activebroker.directory.members.package_versions import note_versions
 from activebroker.directory.members.protocol_versions import finalize
 from activebroker.directory.pipelines import revisions
 from activebroker.directory.pipelines.applier import Applier
+from activebroker.directory.pipelines.files import Files
 from activebroker.directory.placement import loans
 from activebroker.directory.placement.at_readers import ReaderPlacement
 from activebroker.directory.placement.at_supplier import SupplierPlacement
@@ -97,6 +98,7 @@ from activebroker.directory.wiring.wiring import Wiring
 from activebroker.protocol.copies import CopyFailed, CopyOpened, CopyWritten, Stored
 from activebroker.protocol.devices import ForgetDevice, ReportSpool
 from activebroker.protocol.ended_streams import StreamSettled
+from activebroker.protocol.files import KeepBlocks
 from activebroker.protocol.flows import FlowDropped
 from activebroker.protocol.gaps import GapFound, ReadGaps, ReportLosses
 from activebroker.protocol.groups import AwaitGroup, OpenGroup, ResetGroup, SyncGroup
@@ -276,6 +278,7 @@ class Directory:
             *(self._derivations, self._upgrades, self._sources, self._obstacle_of),
             *(self._pools, self._at_readers, self._automatic),
         )
+        self._files = Files(context)
         self._watermarks = Watermarks(context, wiring, self._sources, self._resumption)
         self._gatherer = Gatherer(context)
         parts = self._connectors, self._scheduler, self._stories, self._membership, self._groups
@@ -417,6 +420,8 @@ class Directory:
                 done(self._pools.awaited(name), None)
             case SyncPools():
                 self._pools.sync(caller, body, done)
+            case KeepBlocks():
+                self._files.keep(body, done)
             case VersionsDiffer():
                 note_versions(self.context, caller, body)
                 done(None, None)
@@ -630,6 +635,8 @@ class Directory:
                 self.tables.review()
             case "sources", _:
                 self._sources.review()
+            case "files", _:
+                self._files.review()
             case "replay", str(name):
                 remind(self.context, name)
             case "paths", int(number):
@@ -681,6 +688,7 @@ class Directory:
             self._expected_sinks.restore()
             self._sources.restore()
             self._pipelines.restore()
+            self._files.restore()
             self._followers.restore()
             self._invitations.restore()
             self._queue.go_on()
@@ -800,7 +808,8 @@ class Directory:
 
     def blocks(self) -> Iterator[str]:
         """Return the names of the blocks that the directory's node must keep."""
-        return chain(self._checkpoints.blocks(), self.copies.blocks() if self.copies else ())
+        stored = self.copies.blocks() if self.copies else ()
+        return chain(self._checkpoints.blocks(), self._files.blocks, stored)
 
     def lost(self, node: str) -> None:
         """Remove a member that was declared dead, and queue the recovery of what it ran."""

@@ -30,6 +30,7 @@ from activebroker.fabric.requests.partitioning import partitioning_of
 from activebroker.fabric.requests.since import Since, Until, position_of
 from activebroker.fabric.requests.upgrade import Upgrades
 from activebroker.fabric.requests.zones import request_in_zones
+from activebroker.fabric.session.cells import replacing
 from activebroker.fabric.session.membership import Described, Membership
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.stream_join import derive_from
@@ -492,7 +493,8 @@ class Channel(FilterHandle, Bound, Endpoints[T], TableMaker[T]):
                 filter = origin.fit(filter, name, inputs)
         wanted = wanted._replace(may_resume=self._membership.may_outlive_program)
         packed = pack_steps(filter, parents, wanted, self._membership.signing_key)
-        channel = self._deploy(packed, wanted)
+        deploy = partial(self._deploy, packed, wanted)
+        channel = replacing(self._membership, "channel", wanted.name, deploy)
         if isinstance(filter, Map):
             channel._selected_by = self._selected_by
         elif FilterSpec.of(filter).cls is FunctionFilter:

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from os import PathLike
 from typing import Any, Generic, Literal
 
@@ -18,6 +19,7 @@ from activebroker.fabric.connectors import SinkHandle, SourceHandle, add_sink, a
 from activebroker.fabric.requests.admission import await_admission
 from activebroker.fabric.requests.derivation import Wanted
 from activebroker.fabric.requests.since import Since, Until, fields_of, place, position_of, wanted
+from activebroker.fabric.session.cells import replacing
 from activebroker.fabric.session.membership import Membership
 from activebroker.fabric.session.spooled_membership import SpooledMembership
 from activebroker.fabric.subscription import NamedSubscription, Subscription
@@ -93,7 +95,8 @@ class Endpoints(Generic[T]):  # noqa: UP046 - see `core.generics`
                 "supplier.offload(to=...).",
                 option="offload",
             )
-        supplier = self._open_supplier(name, keep, offers)
+        opening = partial(self._open_supplier, name, keep, offers)
+        supplier = replacing(self._membership, "supplier", name and f"{self.name}/{name}", opening)
         if offload:
             supplier._offload_automatically()
         return supplier
@@ -235,7 +238,8 @@ class Endpoints(Generic[T]):  # noqa: UP046 - see `core.generics`
         begin. A server that is away is retried, and shown in its `status`.
         """
         given = source, at, name, paused, keep, options
-        return add_source(self._membership, self.name, self.type, *given)
+        adding = partial(add_source, self._membership, self.name, self.type, *given)
+        return replacing(self._membership, "source", name, adding)
 
     def add_sink(
         self,
@@ -267,7 +271,8 @@ class Endpoints(Generic[T]):  # noqa: UP046 - see `core.generics`
         If a program with a sink dies, its suppliers wait 10 s, and the output stays incomplete.
         `channel.gaps()` reports that.
         """
-        return add_sink(self._membership, self.name, self.type, sink, at, name, options)
+        adding = partial(add_sink, self._membership, self.name, self.type, sink, at, name, options)
+        return replacing(self._membership, "sink", name, adding)
 
     def publish_once(
         self,

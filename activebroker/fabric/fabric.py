@@ -3,6 +3,7 @@
 import atexit
 import logging
 import math
+import os
 import time
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -31,6 +32,7 @@ from activebroker.fabric.connectors import SinkHandle, SourceHandle, find
 from activebroker.fabric.http_port import Http, open_port, options_of
 from activebroker.fabric.loaded_table import TableLoader
 from activebroker.fabric.requests.since import Since
+from activebroker.fabric.session.cells import replacing, vacate
 from activebroker.fabric.session.process_bound import Bound
 from activebroker.fabric.session.spooled_membership import membership_of
 from activebroker.fabric.shutdown import Closeable
@@ -88,12 +90,15 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         http: Http | str | None = None,
     ) -> None:
         options = options_of(http)
+        claims = [("data", os.path.realpath(data))] if data is not None else []
+        note = vacate(*claims, *[("http", repr(http))] * (http is not None))
         host = host or EmbeddedHost(brokers, routing, data)
         self._membership = membership_of(host, lease, reconnect)
         self._membership.add_letter_sink = letter_sinks.add_sink
         self._policies: list[Closeable] = []  # threads that change the fabric by themselves
         self._url: str | None = None
         atexit.register(self.close)
+        note(self)
         if options is not None:
             try:
                 self._policies.append(port := open_port(options, self._membership.key))
@@ -194,7 +199,11 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
             if order == CAUSAL:
                 sequencer = pack_sequencer(event_type, key=self._membership.signing_key)
         opening = OpenChannel(name, described, routing, order, sequencer)
-        channel = Channel._of(self._membership, self._membership.open_channel(opening))
+
+        def opened() -> Channel:
+            return Channel._of(self._membership, self._membership.open_channel(opening))
+
+        channel = replacing(self._membership, "channel", None if type is None else name, opened)
         if order is None and type is not None and channel.order == CAUSAL:
             # After the fabric is lost, this process may be the first to create the channel again.
             return self.channel(name, type, routing=routing, order=CAUSAL)
@@ -264,6 +273,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         shadow: float | None = None,
         backfill: Literal["spark"] | SparkPlace | None = None,
         migrate: "Mapping[str, Migrate] | None" = None,
+        message: str = "",
     ) -> "Changes":
         """Make the fabric equal to a pipeline while events flow, and return what has changed.
 
@@ -282,6 +292,8 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         `migrate` has, by the name of a step that gets new code, a function as for
         `Channel.upgrade`. A step whose code stays is not migrated, so the call can be repeated. The
         same function is refused for the step's next code, as is one for a step that is replaced.
+
+        `message` says why; see `pipelines`.
 
         With `dry_run` nothing is changed. A revision that drops a state, a log or a source's
         positions needs `prune`. `timeout` is for each phase, in which earlier events have to pass
@@ -339,7 +351,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         """
         from activebroker.fabric.pipelines import application
 
-        options = dry_run, prune, timeout, shadow, backfill, at, groups, migrate
+        options = dry_run, prune, timeout, shadow, backfill, at, groups, migrate, message
         return application.apply(self, pipeline, name, *options)
 
     def await_backfills(self, timeout: float | None = None) -> None:
@@ -359,6 +371,7 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         prune: bool = False,
         timeout: float | None = None,
         migrate: "Mapping[str, Migrate] | None" = None,
+        message: str = "",
     ) -> "Changes":
         """Apply an earlier revision of a pipeline again, by default the last one that worked.
 
@@ -367,13 +380,19 @@ class Fabric(TableLoader, WildcardSubscriber, Closeable, Bound):
         """
         from activebroker.fabric.pipelines import application
 
-        return application.rollback(self._membership, name, to, dry_run, prune, timeout, migrate)
+        return application.rollback(
+            self._membership, name, to, dry_run, prune, timeout, migrate, message
+        )
 
     def pipelines(self) -> list[dict[str, Any]]:
         """Return the last ten revisions of each pipeline as plain data, oldest first.
 
         Each has its `pipeline`, a `number`, a `time` in seconds since 1970, and a `summary`. It is
         `finished` when all its steps are in place; an `error` says which has failed to start.
+
+        It also has its `message`, its `author`, the git `commit` of the pipeline's folder, and its
+        `changes` as `apply` has printed them. The author is the user of a GitHub or GitLab job, or
+        else `user@host`. A commit ends with "-dirty" if tracked files were edited.
         """
         from activebroker.fabric.pipelines import application
 
@@ -736,6 +755,8 @@ def connect(
     Raises Unreachable, AccessDenied, NameTaken, InvalidOption; ProtocolError if the fabric runs a
     release with another protocol.
     """
+    claims = {("name", address, name): name, ("spool", repr(spool)): spool}
+    note = vacate(*(claim for claim, given in claims.items() if given is not None))
     host = JoinedHost(
         address,
         key,
@@ -749,4 +770,5 @@ def connect(
         spool=spool,
         predicate_sets=predicate_sets,
     )
-    return Fabric(host=host, lease=lease, reconnect=reconnect, http=http)
+    note(fabric := Fabric(host=host, lease=lease, reconnect=reconnect, http=http))
+    return fabric

@@ -99,8 +99,7 @@ class FIFOFilter(Erased[T_contra]):
       in `if model is None: model = load()`.
     - A checkpoint stores values and the names of classes, so it opens after an upgrade of the
       filter, activebroker or Python. Lambdas, closures and classes created at run time are stored
-      as bytecode, which ties the state to one minor version of Python. Upgrade such a filter before
-      you change Python.
+      with their code. Code that a `snapshot` of your own pickles ties the state to its Python.
     - A filter whose checkpoint cannot be read never starts empty. A kept filter in a fabric with a
       data directory waits, and `status` shows the reason. Any other filter ends with the error.
 
@@ -109,16 +108,16 @@ class FIFOFilter(Erased[T_contra]):
     - An `import` statement inside a function ships the source of your module, and of your modules
       that it imports. That source runs where the filter runs, so it may load a model or use a
       package that the deriving process lacks. Filters may have different modules of one name, and
-      an edited module makes a new version of the filter. Data files, packages with compiled
+      an edited module makes a new version of the filter. Packages with compiled
       modules, and modules named only in `importlib.import_module` are not shipped.
     - A place refuses the filter if it lacks a package that the function, `enqueue`, `__call__`,
       `__init__` or `on_start` imports before any branch or call.
     - Before a move, or a recovery at another place, that place is also refused if the filter's or
       model's constructor raises, or if any other import in the code fails. A move accepts a missing
       module if the present place lacks it too.
-    - Imports are not checked in code that uses `sys.path`, nor for Spark jobs, and `on_start` is
-      not tried. If no place has all imports, a recovery accepts one at which the constructor works.
-      A recovery waits 10 s for the check, and then continues without it.
+    - Imports are not checked in code that uses `sys.path`, nor for Spark jobs, and only `apply`
+      tries `on_start`. If no place has all imports, a recovery accepts one at which the constructor
+      works. A recovery waits 10 s for the check, and then continues without it.
 
     Python 3.15:
 
@@ -185,7 +184,8 @@ class FIFOFilter(Erased[T_contra]):
         """Run before the first event of a stream; may not forward (there is no event yet).
 
         It runs again where the filter moves to, before `restore`, if it has made something that
-        cannot be pickled, as a lock or a connection.
+        cannot be pickled, as a lock or a connection. If it raises, the filter stops; but in a keyed
+        filter, only the key's event fails.
         """
 
     def on_end(self) -> Any:

@@ -165,6 +165,20 @@ class RequestMade(Struct, frozen=True):
     helper: str = ""  # that is asked in place of the directory
 
 
+class BlocksOffered(Struct, frozen=True):
+    """The program has these packed blocks for the directory, which has agreed to keep them."""
+
+    blocks: dict[str, bytes]
+
+
+class BlocksAsked(Struct, frozen=True):
+    """A thread needs blocks from the directory. `Reply` with the same id has them by name, or None
+    if one is gone."""
+
+    id: int
+    names: tuple[str, ...]
+
+
 class SourceThrottled(Struct, frozen=True):
     """A source's server has sent nothing for long, and may be waiting for a commit."""
 
@@ -394,6 +408,8 @@ Input = (
     | SharedConsumed
     | FellBehind
     | RequestMade
+    | BlocksOffered
+    | BlocksAsked
     | SourceThrottled
     | SyncAsked
     | InletOpened

@@ -35,6 +35,8 @@ from activebroker.node.inputs import (
     BatchConsumed,
     BatchPublished,
     BlockRead,
+    BlocksAsked,
+    BlocksOffered,
     BlockStored,
     ConnectorReported,
     DataStored,
@@ -81,7 +83,7 @@ from activebroker.node.programs.closed_suppliers import ClosedSuppliers
 from activebroker.node.programs.departure import Departure
 from activebroker.node.programs.presence import Presence
 from activebroker.node.reminders import Reminders
-from activebroker.node.requests import make_request, serve_call
+from activebroker.node.requests import make_request, read_blocks, serve_call
 from activebroker.node.routers import Routers
 from activebroker.protocol.blocks import Block, BlocksHeld, FetchBlock, HoldBlocks
 from activebroker.protocol.copies import Stored
@@ -195,6 +197,7 @@ class Node(Components):
                 now=self._time,
                 read_blocks=self.plane.tables.read,
                 write_blocks=self.plane.blocks.put,
+                lacks_block=self.plane.blocks.lacks,
                 era=era,
             )
             self.directory = Directory(me, outside, budget, stored)
@@ -256,6 +259,10 @@ class Node(Components):
                 self.stages.measured(input)
             case BlockStored() | BlockRead():
                 self.plane.blocks.driver_answered(input)
+            case BlocksOffered(blocks):
+                self.plane.blocks.offer(blocks)
+            case BlocksAsked():
+                read_blocks(self, input)
             case SpoolUsed():
                 self.stages.spooled.spool_answered(input)
             case StateRead():

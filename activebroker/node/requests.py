@@ -20,6 +20,7 @@ from activebroker.node.effects import (
     Reply,
 )
 from activebroker.node.inputs import (
+    BlocksAsked,
     RequestMade,
 )
 from activebroker.node.status.totals import totals
@@ -107,6 +108,19 @@ def make_request(node: Components, request: RequestMade, gone: TableState | None
     else:
         to = request.helper or node.context.directory
         node.calls.call(to, body, request.patience, done)
+
+
+def read_blocks(node: Components, asked: BlocksAsked) -> None:
+    """Get blocks from the directory's node, and emit a `Reply` with them."""
+
+    def done(blocks: dict[str, bytes] | None) -> None:
+        node.context.effects.append(Reply(asked.id, blocks))
+
+    if node.orphaned:
+        error = Unreachable(node.orphaned, cause=Cause.FABRIC_LOST)
+        node.context.effects.append(Reply(asked.id, error=error))
+    else:
+        node.plane.tables.read(asked.names, done)
 
 
 def serve_call(node: Components, source: str, call: Call) -> None:

@@ -10,6 +10,9 @@ each:
 
 - `imports.py`, `modules.py`: a module that a function imports when it runs is shipped as source,
   and runs outside `sys.modules`.
+- `sources.py`, `generated.py`: code carries its source, which another Python compiles.
+- `files.py`, `package_data.py`, `file_cache.py`: a filter's files are named by their content, and
+  copied to where it runs.
 - `decorators.py`, `enums.py`, `event_classes.py`: objects that cloudpickle cannot rebuild.
 - `namespace.py`: a filter's state refers to the user's classes by name, so that the state outlasts
   an upgrade of the code.

@@ -5,6 +5,7 @@ when it is created, and a TypedDict refuses its own base. A pydantic model holds
 of the function that defined it, which must not be shipped.
 """
 
+import typing
 from functools import lru_cache, partial
 from operator import methodcaller
 from types import MemberDescriptorType
@@ -57,6 +58,8 @@ def mended(cls: type, reduced: Reduced) -> Reduced:
     elif isinstance(model, TypedDictModel):
         meta, bases = typed_dict, ()
         state = _declared_state(cls, state)
+        if state.get("__extra_items__", 0) is getattr(typing, "NoExtraItems", None):
+            del state["__extra_items__"]  # the default, which Python 3.14 lacks
     elif issubclass(cls, msgspec.Struct):
         meta = partial(struct, *_declaration(cls))
         state = _declared_state(cls, state)

@@ -134,7 +134,8 @@ def _text(value: Any, depth: int = 12) -> str:
 class _Canonical(Pickler):
     """Writes a pickle that is only compared, never loaded."""
 
-    for_digest, has_annotations = True, False
+    for_digest = has_files = True
+    has_annotations = has_sources = False
     # What the compiler and copyreg note in a class.
     notes: tuple[str, ...] = ("__firstlineno__", "__static_attributes__", "__slotnames__")
 

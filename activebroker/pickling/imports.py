@@ -5,14 +5,14 @@ result is appended to the pickle as `Imports` in MessagePack, their size in 4 by
 format, and `MAGIC`. A plain pickle ends with a period, and so never with `MAGIC`.
 
 The MessagePack is a map with `sources`, `required`, `possible`, `digest` and `external`, and
-`MAGIC` is `AB 49 4D 50`.
+`MAGIC` is `AB 49 4D 50`. Format 2 also has `files`, each `[name, id, size]`, and `data`.
 """
 
 import ast
 import dis
 import hashlib
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import FileFinder, ModuleSpec
@@ -27,10 +27,12 @@ import msgspec
 
 from activebroker.core import decoding
 from activebroker.core.errors import PayloadRefused
+from activebroker.pickling.file_cache import Content
 from activebroker.pickling.origins import is_users_own
+from activebroker.pickling.sources import nested
 from activebroker.pickling.stable_names import is_ours
 
-FORMAT, MAGIC = 1, b"\xabIMP"
+FORMAT, WITHOUT_FILES, MAGIC = 2, 1, b"\xabIMP"
 MOST_MODULES = 1000  # that a broker looks up for one filter
 _TAIL = 5 + len(MAGIC)
 _CATCHING = {"ImportError", "ModuleNotFoundError", "Exception", "BaseException"}
@@ -43,24 +45,40 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Imports(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The modules that a pickle's functions import when they run."""
+    """The modules that a pickle's functions import when they run, and the files that they read."""
 
     sources: dict[str, Source] = {}  # of the user's modules, by name
     required: tuple[str, ...] = ()  # other modules, without which every event fails
     possible: tuple[str, ...] = ()  # all modules without which some event may fail
-    digest: str = ""  # of the sources, without their comments
+    digest: str = ""  # of the sources without their comments, and of the files
     external: tuple[str, ...] = ()  # all unguarded imports that are not shipped, and their packages
+    files: tuple[Content, ...] = ()
+    data: dict[str, Content] = {}  # those of them that are the data files of a package, by its name
+
+    def with_files(self, files: Collection[Content], data: dict[str, Content]) -> Imports:
+        if not (every := tuple(sorted({*files, *data.values()}))):
+            return self
+        digest = hashlib.sha256(ascii((self.digest, every)).encode()).hexdigest()[:32]
+        return msgspec.structs.replace(self, files=every, data=data, digest=digest)
 
     def after(self, pickle: bytes) -> bytes:
         """Return a pickle with these imports appended; unchanged if there are none."""
         if self == Imports():
             return pickle
-        data = msgspec.msgpack.encode(self)
-        return b"".join((pickle, data, len(data).to_bytes(4, "little"), bytes([FORMAT]), MAGIC))
+        data, format = msgspec.msgpack.encode(self), FORMAT if self.files else WITHOUT_FILES
+        return b"".join((pickle, data, len(data).to_bytes(4, "little"), bytes([format]), MAGIC))
 
 
 def has_imports(data: bytes) -> bool:
     return data[-len(MAGIC) :] == MAGIC
+
+
+def files_after(data: bytes) -> tuple[Content, ...]:
+    """The files that a pickle needs. It is quick if there are none, and never raises."""
+    with suppress(msgspec.DecodeError):
+        if has_imports(data) and data[4 - _TAIL] == FORMAT:
+            return imports_after(data).files
+    return ()
 
 
 def imports_after(data: bytes) -> Imports:
@@ -84,14 +102,6 @@ class Statement(NamedTuple):
     names: tuple[str, ...]  # after `from name import`
     leading: bool  # no branch or call comes before it
     optional: bool  # its failure is handled
-
-
-def nested(code: CodeType) -> Iterator[CodeType]:
-    """A code object, and all that are defined in it."""
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from nested(constant)
 
 
 def statements(code: CodeType) -> Iterator[Statement]:

@@ -20,6 +20,7 @@ from typing import Any, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from activebroker.pickling.imports import Find, Imports, Source, location_of, own_source
+from activebroker.pickling.package_data import redirect_lookups
 from predicate_extract.inspection import new_module
 
 _MARK = "@"  # in the names of these modules, so that no import statement can mean one
@@ -45,6 +46,8 @@ class Modules:
         self._running: dict[str, ModuleType] = {}
         self._ready: dict[str, ModuleType] = {}
         self._lock = threading.RLock()
+        if imports.data:
+            redirect_lookups()
 
     def source_of(self, name: str) -> Source | None:
         return self.imports.sources.get(name)
@@ -118,14 +121,14 @@ class Modules:
     def _owner(self) -> Modules:
         """The instance that holds the loaded modules. Stages with the same sources share one, since
         a module may load a model."""
-        key = *self.imports.sources.items(), *self._classes.values()
+        key = *self.imports.sources.items(), *self._classes.values(), *self.imports.files
         return self if self._is_imported else _owners.setdefault(key, self)
 
     @cached_property
     def _is_imported(self) -> bool:
         """Whether this process has imported these very modules, as the deriving program has."""
-        if self.live:
-            return True
+        if self.live or self.imports.files:
+            return self.live
         for (name, qualname), cls in self._classes.items():
             if "<" not in qualname and _member(sys.modules.get(name), qualname) is not cls:
                 return False
@@ -154,7 +157,13 @@ class Modules:
     def _run(self, name: str) -> ModuleType:
         source, unique = self.imports.sources[name], f"{name}{_MARK}{next(_numbers)}"
         module, file = new_module(unique), Path(source.file)
-        if (here := location_of(name)) and not os.path.exists(file):  # noqa: PTH110 - never raises
+        top, *inner = name.split(".")
+        if data := self.imports.data.get(top):
+            file = data.path.joinpath(
+                *inner, *[file.name] * (source.is_package and bool(file.suffix))
+            )
+            file = file if source.is_package else file.with_suffix(".py")
+        elif (here := location_of(name)) and not os.path.exists(file):  # noqa: PTH110 - never raises
             file = Path(here)  # its data files may be beside this copy
         package = name if source.is_package else name.rpartition(".")[0]
         vars(module).update(__file__=str(file), __package__=package, __builtins__=self.builtins)

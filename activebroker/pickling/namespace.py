@@ -68,6 +68,11 @@ class Namespace:
     def defined(self) -> Iterable[Definition]:
         return self._defined
 
+    def functions(self) -> Iterator[FunctionType]:
+        """The functions that came by value, and the methods of the classes that came by name."""
+        members = (each for cls in self._imported for each in vars(cls).values())
+        return (each for each in (*self._defined, *members) if isinstance(each, FunctionType))
+
     def after(self, former: Namespace) -> Namespace:
         """Return a copy that falls back on `former`, to read a state that the former code wrote."""
         both = Namespace(self._defined, self._imported, self._cls, former, self.modules)

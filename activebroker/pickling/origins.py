@@ -5,20 +5,75 @@ A module was installed if it is of the standard library, if it lies in a `site-p
 another), or if a distribution beside it says in its RECORD that the file came with it, as
 `pip install --target` leaves it. All else is the user's own: a script with what lies around it, a
 directory on PYTHONPATH, a project that is installed editable.
+
+So is an installed distribution that defines a pipeline or a filter, once it is *claimed*: a
+revision has to say what runs, however its author has installed it.
 """
 
 import csv
+import sys
 import sysconfig
 from collections.abc import Iterator
-from functools import cache
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache, partial
 from pathlib import Path
-from types import ModuleType
+from types import FunctionType, MethodType, ModuleType
 
 _STDLIB = tuple(Path(sysconfig.get_path(name)).resolve() for name in ("stdlib", "platstdlib"))
 _PACKAGES = {"site-packages", "dist-packages"}
 # Every node has these, however it came to them.
 EVERYWHERE = {"activebroker", "derivation", "predicate_extract", "ray_deploy", "cloudpickle"}
 _path = cache(Path)  # each pickle asks for the same few, and parsing is slow
+_claimed: dict[str, tuple[str, str]] = {}  # by top-level module: its distribution, and the version
+_HAS_CLAIMS = ContextVar("claims", default=True)
+_COMPILED = ".so", ".pyd", ".dylib"
+
+
+def claim(code: object, is_ours_to_run: bool = False) -> None:
+    """Count the installed distribution that defines a function or a class as the user's own.
+
+    It has to be pure Python. Unless the code `is_ours_to_run`, as a pipeline or a filter class is,
+    the distribution also has to require activebroker, or to come from a file or a repository:
+    `map(dateutil.parser.parse)` means a library.
+    """
+    code = vars(code).get("__wrapped__", code) if isinstance(code, FunctionType) else code
+    while isinstance(code, partial | MethodType):
+        code = code.func if isinstance(code, partial) else code.__self__
+    name = str((code if isinstance(code, type | FunctionType) else type(code)).__module__)
+    top, module = name.partition(".")[0], sys.modules.get(name)
+    if module is None or top in (*EVERYWHERE, *_claimed) or top in sys.stdlib_module_names:
+        return
+    for place, is_package in _places(module):
+        if _is_installed(name, place, is_package):
+            _claim(*_within(name, Path(place), is_package), is_ours_to_run)
+
+
+def claimed(module: str) -> tuple[str, str] | None:
+    """The name and version of the claimed distribution that has a module."""
+    return _claimed.get(module.partition(".")[0]) if _claimed and _HAS_CLAIMS.get() else None
+
+
+@contextmanager
+def unclaimed() -> Iterator[None]:
+    """Count all distributions as installed within the block."""
+    with _HAS_CLAIMS.set(False):
+        yield
+
+
+@cache
+def _claim(root: Path, inside: str, is_ours_to_run: bool) -> None:
+    from importlib.metadata import distributions
+
+    for each in distributions(path=[str(root)]):
+        if inside not in (record := each.read_text("RECORD") or ""):
+            continue
+        files = [row[0] for row in csv.reader(record.splitlines()) if row]
+        is_for_us = any(need.lower().startswith("activebroker") for need in each.requires or ())
+        is_own = is_ours_to_run or is_for_us or each.read_text("direct_url.json")
+        if is_own and inside in files and not any(file.endswith(_COMPILED) for file in files):
+            tops = {e.partition("/")[0].removesuffix(".py") for e in files if e.endswith(".py")}
+            _claimed.update(dict.fromkeys(tops, (each.name, each.version)))
 
 
 def is_users_own(module: ModuleType) -> bool:
@@ -26,6 +81,8 @@ def is_users_own(module: ModuleType) -> bool:
     name = module.__name__
     if name.partition(".")[0] in EVERYWHERE:
         return False
+    if claimed(name):
+        return True
     places = list(_places(module))
     # What has no place is built in, or made by another module.
     return bool(places) and not any(_is_installed(name, *place) for place in places)
@@ -46,10 +103,14 @@ def _is_installed(name: str, place: str, is_package: bool) -> bool:
     path = Path(place).resolve()
     if not _PACKAGES.isdisjoint(path.parts) or any(path.is_relative_to(lib) for lib in _STDLIB):
         return True
-    depth = name.count(".") + is_package
-    root = path.parents[min(depth, len(path.parents) - 1)]
-    inside = path.relative_to(root).as_posix()
+    root, inside = _within(name, path, is_package)
     return any(each == inside or each.startswith(f"{inside}/") for each in _recorded(root))
+
+
+def _within(name: str, path: Path, is_package: bool) -> tuple[Path, str]:
+    """Return the folder from which a module is imported, and the module's path below it."""
+    root = path.parents[min(name.count(".") + is_package, len(path.parents) - 1)]
+    return root, path.relative_to(root).as_posix()
 
 
 @cache

@@ -1,4 +1,4 @@
-"""cloudpickle, with four rules of our own for classes, and one for code.
+"""cloudpickle, with rules of our own for classes, code and files.
 
 *The user's own modules travel.* A broker has the installed packages, but not the script, module or
 notebook in which a filter and its helpers were written (`origins`); these are pickled by value.
@@ -14,7 +14,9 @@ So is any filter in a process that did not define it.
 
 *Our own classes and functions are named by `stable_names`*, since pickles are stored.
 
-*Code keeps the name of its file*, which tracebacks show.
+*Code keeps the name of its file*, which tracebacks show, and carries its source (`sources`).
+
+*A filter's files travel beside it*: its pickle names their contents (`files`, `package_data`).
 """
 
 import io
@@ -22,11 +24,12 @@ import pickle
 import pkgutil
 import sys
 import threading
-from collections.abc import Collection, Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable, Iterator
 from contextlib import ExitStack
 from enum import Enum
 from functools import reduce
 from operator import or_
+from pathlib import Path, PosixPath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NoReturn, cast
 from weakref import WeakSet
@@ -36,19 +39,25 @@ import msgspec
 from cloudpickle import cloudpickle as internals
 
 from activebroker.core import annotated
-from activebroker.pickling import sentinels, type_forms
+from activebroker.pickling import package_data, sentinels, sources, type_forms
 from activebroker.pickling.decorators import REDUCERS, Cached, reduce_function
 from activebroker.pickling.enums import mended_enum
 from activebroker.pickling.event_classes import mended, reduce_meta
+from activebroker.pickling.file_cache import Content
+from activebroker.pickling.files import FilePath, placed
+from activebroker.pickling.generated import regenerate
 from activebroker.pickling.imports import (
     Code,
     Imports,
+    compiled,
     has_imports,
     imports_after,
     imports_of,
+    own_source,
 )
 from activebroker.pickling.modules import Modules, finder_of
-from activebroker.pickling.origins import is_users_own
+from activebroker.pickling.origins import claimed, is_users_own
+from activebroker.pickling.sources import CodeMaker
 from activebroker.pickling.stable_names import by_former_path, is_ours, resolve, stable_name
 from predicate_extract.inspection import LAZY, finish_imports, globals_of
 from predicate_extract.shapes import shape_of
@@ -63,6 +72,8 @@ _OF_CLOUDPICKLE = frozenset(
     for each in vars(internals).values()
     if isinstance(each, FunctionType) and each.__module__ == internals.__name__
 )
+_NO_METADATA_NAME = "dataclasses:_EMPTY_METADATA"  # of a field
+_NO_METADATA = pkgutil.resolve_name(_NO_METADATA_NAME)
 _lock = threading.RLock()  # which modules travel by value is a setting of the whole process
 _shipped: WeakSet[type] = WeakSet()  # classes that other processes have defined
 # The tracker ids of those that lack their attributes yet: another thread may be loading them.
@@ -79,14 +90,15 @@ def dump_code(
     entries: Collection[object] = (),
     known: Imports | None = None,
     installed: set[str] | None = None,
+    has_files: bool = True,
 ) -> bytes:
     """Pickle a value as `dumps` does, and append the modules that its functions import.
 
     `entries` are the functions without which no event is handled. `known` has the modules of a
-    value that was shipped before, which it keeps. The modules that are needed but not shipped are
-    added to `installed`.
+    value that was shipped before, which it keeps. The modules of installed distributions that it
+    needs or ships are added to `installed`. Unless it `has_files`, a path stays what it is.
     """
-    data, used = _pickled(Pickler, value)
+    data, used = _pickled(_FilePickler if has_files else Pickler, value)
     functions = {id(e.__code__): e for e in used.shipped if isinstance(e, FunctionType)}
     units = []
     for function in filter(_is_own, functions.values()):
@@ -98,8 +110,28 @@ def dump_code(
         units.append(Code(code, package, find, is_entry, is_named))
     imports = imports_of(units)
     if installed is not None:
-        installed.update(imports.external, (each for each in used._met if not _travels(each)))
+        met = (each for each in used._met if claimed(each) or not _travels(each))
+        installed.update(imports.external, met)
+    if has_files:
+        packages = known.data if known else dict(_data_for(units, imports, used._met))
+        imports = imports.with_files(used.files, packages)
     return imports.after(data)
+
+
+def _data_for(units: list[Code], imports: Imports, met: set[str]) -> Iterator[tuple[str, Content]]:
+    """Yield the data files of the user's packages, if this code may look them up when it runs."""
+    modules = [each for e in imports.sources.values() for each in sources.nested(compiled(e)[0])]
+    codes = [*modules, *(each for unit in units for each in sources.nested(unit.code))]
+    if package_data.asks_for_data(codes, met) or any("__file__" in e.co_names for e in modules):
+        named = (each for code in codes for each in code.co_consts if isinstance(each, str))
+        tops = {each.partition(".")[0] for each in (*met, *imports.sources, *named)}
+        for top in sorted(filter(str.isidentifier, tops)):
+            source = own_source(top)
+            is_used = source and (source.file.endswith(".py") or top in sys.modules)
+            if source and is_used and source.is_package:
+                folder = Path(source.file.removesuffix("__init__.py"))
+                if content := package_data.data_of(folder):
+                    yield top, content
 
 
 def shipped_in(value: Any) -> list[Any]:
@@ -163,13 +195,17 @@ def _pickled[P: Pickler](
 
 
 def loads(
-    data: bytes, copied: type | None = None, start: int = 0, modules: Modules | None = None
+    data: bytes,
+    copied: type | None = None,
+    start: int = 0,
+    modules: Modules | None = None,
+    maker: CodeMaker | None = None,
 ) -> Any:
     """Unpickle the result of `dumps`. This runs code: verify the data's origin first.
 
     Subclasses of `copied` are recreated, except those that a module of this process has defined.
     """
-    return load_code(data, copied, start, modules or modules_in(data))[0]
+    return load_code(data, copied, start, modules or modules_in(data), maker)[0]
 
 
 def modules_in(data: bytes) -> Modules | None:
@@ -179,13 +215,18 @@ def modules_in(data: bytes) -> Modules | None:
 
 
 def load_code(
-    data: bytes, copied: type | None = None, start: int = 0, modules: Modules | None = None
+    data: bytes,
+    copied: type | None = None,
+    start: int = 0,
+    modules: Modules | None = None,
+    maker: CodeMaker | None = None,
 ) -> tuple[Any, list[Any], list[type]]:
     """Unpickle as `loads` does. Return the value, the classes and functions that came by value, and
-    the classes that were imported. The functions import from `modules`."""
+    the classes that were imported. The functions import from `modules`. Raises PayloadRefused for
+    code of another Python that has no source."""
     file = io.BytesIO(data)
     file.seek(start)
-    unpickler = _CodeUnpickler(file, copied, modules)
+    unpickler = _CodeUnpickler(file, copied, modules, maker)
     if modules is not None and not modules.defined:
         modules.defined = unpickler.defined
     try:
@@ -199,12 +240,32 @@ def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     return make, tuple([code.co_filename if each == _NO_FILE else each for each in arguments])
 
 
+def _reduce_marked(code: CodeType) -> tuple[Any, ...]:
+    return _reduce_code(sources.marked(code))
+
+
 def _refuse_import(lazy: object) -> NoReturn:
     """Raise for a lazy import that could not be finished."""
     raise pickle.PicklingError(
         f"{lazy!r} fails in this process. If only brokers have that module, import it inside the "
         "function that uses it"
     )
+
+
+def _refuse_mocks(owner: FunctionType | ModuleType, names: dict[str, Any]) -> None:
+    """Raise for a mock among these values: it can be pickled, but never unpickled."""
+    if (mocks := sys.modules.get("unittest.mock")) is not None:
+        for name, value in names.items():
+            inner = vars(value).get("mock") if type(value) is FunctionType else value  # autospec
+            if issubclass(type(inner), mocks.NonCallableMock):
+                raise Mocked(
+                    f"{name!r} in {owner.__name__} is a mock, which cannot be copied. "
+                    "Patch it with a function instead, as in patch(name, lambda *_: value)"
+                )
+
+
+class Mocked(pickle.PicklingError):
+    """Code refers to a mock. The message has the remedy."""
 
 
 def _of_ray(for_digest: bool) -> dict[type, Any]:
@@ -230,11 +291,14 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     for_digest = False  # its pickles are only compared
     has_annotations = True  # those of classes, too
+    has_sources = True
+    has_files = False  # it captures the files to which paths lead
 
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
         # One dict: cloudpickle's ChainMap is slow to ask.
         theirs = reduce(or_, reversed(cloudpickle.Pickler.dispatch_table.maps))
-        ours: dict[type, Any] = {CodeType: _reduce_code, msgspec.Meta: reduce_meta}
+        ours: dict[type, Any] = {msgspec.Meta: reduce_meta}
+        ours[CodeType] = _reduce_marked if self.has_sources else _reduce_code
         ours |= type_forms.REDUCERS
         ours |= _of_ray(self.for_digest) | ({LAZY: _refuse_import} if LAZY else {})
         self.dispatch_table = theirs | REDUCERS | sentinels.REDUCERS | annotated.REDUCERS | ours
@@ -242,6 +306,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._afterwards = afterwards
         self._met: set[str] = set()
         self.shipped: list[Any] = []  # the classes and functions that it has pickled by value
+        self.files: set[Content] = set()
+        self._marked: dict[int, CodeType] = {}  # by the id of the original, which `shipped` keeps
+        self._begun: set[ModuleType] = set()
+        self._reads_location = False  # some function mentions `__file__`
 
     def let_travel(self, module: ModuleType) -> None:
         """Pickle a module by value in this pickle only. The user's own registrations are kept."""
@@ -258,15 +326,54 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 self.let_travel(sys.modules[name])
             name = name.rpartition(".")[0]
 
+    def _reduce_path(self, path: FilePath | PosixPath) -> Any:
+        if isinstance(path, PosixPath):
+            is_of_file = any(isinstance(each, FilePath) for each in path.__reduce__()[1])
+            found = None if is_of_file else package_data.shipped_path(str(path))
+            return NotImplemented if found is None else (PosixPath, (found,))
+        if self.has_files:
+            path = path.captured()
+        if (content := path.content) is None:
+            return NotImplemented
+        self.files.add(content)
+        return placed, (content.name, content.id, content.size, path.inner)
+
+    def _relocate(self, names: dict[str, Any]) -> None:
+        """Let the strings among these values that lead into a package lead into its copy."""
+        for name, value in names.items() if self.has_files else ():
+            is_wanted = not name.startswith("__") or (name == "__file__" and self._reads_location)
+            if type(value) is str and is_wanted:
+                names[name] = package_data.shipped_path(value) or value
+
+    def _reduce_module(self, module: ModuleType) -> Any:
+        _refuse_mocks(module, vars(module))
+        if LAZY:
+            finish_imports(vars(module), tuple(vars(module)))
+        make, (name, names) = internals._module_reduce(module)
+        self._relocate(names)
+        if module in self._begun:  # modules import each other, so it has to exist before its names
+            return make, (name, {}), names
+        self._begun.add(module)
+        return make, (name, names)
+
+    def _with_source(self, function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+        make, (code, *others), *rest = reduced
+        if id(code) not in self._marked:
+            self._marked[id(code)] = sources.marked(code, sources.source_of(function))
+        return make, (self._marked[id(code)], *others), *rest
+
     def reducer_override(self, value: Any) -> Any:
+        if type(value) is FilePath or (type(value) is PosixPath and self.has_files):
+            return self._reduce_path(value)
         if isinstance(value, ModuleType):
             if is_ours(value.__name__) and sys.modules.get(value.__name__) is value:
                 return self._ours(value.__name__)
             self._meet(value.__name__)
-            if LAZY and not internals._should_pickle_by_reference(value):
-                finish_imports(vars(value), tuple(vars(value)))
+            if not internals._should_pickle_by_reference(value):
+                return self._reduce_module(value)
         if not isinstance(value, _NAMED):
-            return NotImplemented
+            is_metadata = value is _NO_METADATA and LAZY  # Python 3.14 has no `frozendict`
+            return (pkgutil.resolve_name, (_NO_METADATA_NAME,)) if is_metadata else NotImplemented
         if isinstance(value, FunctionType) and value in _OF_CLOUDPICKLE:
             return NotImplemented
         if found := internals._lookup_module_and_qualname(value):
@@ -279,7 +386,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, FunctionType):
             annotated.make_readable(value)
             globals_of(value)  # cloudpickle reads them
-            reduced = reduce_function(value) or type_forms.reduce_annotate(value)
+            reduced = reduce_function(value) or type_forms.reduce_annotate(value, self.for_digest)
         elif isinstance(value, type_forms.FORMS):
             reduced = type_forms.reduce_form(value)
         elif isinstance(value, type):
@@ -293,9 +400,18 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             # For code with `ab` and `self.events`, cloudpickle would import `activebroker.events`.
             modules = reduced[2][1]["_cloudpickle_submodules"]
             modules[:] = [m for m in modules if not is_ours(m.__name__) or stable_name(m.__name__)]
+            names = reduced[2][1]["__globals__"]
+            _refuse_mocks(value, names)
+            if self.has_files:
+                codes = sources.nested(value.__code__)
+                self._reads_location |= any("__file__" in each.co_names for each in codes)
+                self._relocate(names)
+            return self._with_source(value, reduced) if self.has_sources else reduced
         if isinstance(value, type) and isinstance(reduced, tuple):
             if issubclass(value, Enum):
                 return mended_enum(value, reduced, self.for_digest)
+            if len(reduced) == 6:
+                self._relocate(reduced[2][0])
             own = vars(value)  # cloudpickle drops annotations that nothing has read yet
             is_unread = own.get("__annotate_func__") and "__annotations_cache__" not in own
             if is_unread and self.has_annotations and len(reduced) == 6:
@@ -308,6 +424,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return NotImplemented if name is None else (pkgutil.resolve_name, (name,))
 
 
+class _FilePickler(Pickler):
+    has_files = True
+
+
 class LocalPickler(Pickler):
     """A pickler for a process with the same import path. Only `__main__` is shipped by value."""
 
@@ -318,7 +438,7 @@ class LocalPickler(Pickler):
 class _Finder(Pickler):
     """Collects the classes and functions to which a value refers. Its pickle is discarded."""
 
-    has_annotations = False
+    has_annotations = has_sources = False
 
     def __init__(self, file: io.BytesIO, afterwards: ExitStack) -> None:
         super().__init__(file, afterwards)
@@ -348,18 +468,30 @@ class Finding:
     already has unchanged, and records what the pickle has `defined` and `imported`."""
 
     def __init__(
-        self, file: io.BytesIO, copied: type | None, modules: Modules | None = None
+        self,
+        file: io.BytesIO,
+        copied: type | None,
+        modules: Modules | None = None,
+        maker: CodeMaker | None = None,
     ) -> None:
         super().__init__(file)  # type: ignore[call-arg]
         self._copied = copied
-        self._modules = modules if modules is not None and modules.imports.sources else None
+        self._modules = modules if modules is not None and modules.imports.digest else None
+        self._maker = maker or CodeMaker()
         self._here_already: set[type] = set()
         self.defined: list[Any] = []
         self.imported: list[type] = []
 
+    def load(self) -> Any:
+        value = super().load()  # type: ignore[misc]
+        self._maker.check()
+        return value
+
     def find_class(self, module: str, name: str) -> Any:
         if module == internals.__name__:
             match name:
+                case "_builtin_type":
+                    return self._builtin_type
                 case "_make_skeleton_class" | "_make_skeleton_enum":
                     return self._make(getattr(internals, name))
                 case "_class_setstate":
@@ -380,6 +512,9 @@ class Finding:
     def resolve(self, name: str) -> Any:
         return resolve(name)
 
+    def _builtin_type(self, name: str) -> Any:
+        return self._maker if name == "CodeType" else internals._builtin_type(name)
+
     def _make_function(self, code: CodeType, names: dict[str, Any], *rest: Any) -> Any:
         if self._modules is None:
             made = internals._make_function(code, names, *rest)
@@ -397,7 +532,8 @@ class Finding:
         def made_or_known(*arguments: Any) -> Any:
             # Both makers have the tracker id as the last argument but one.
             known = internals._DYNAMIC_CLASS_TRACKER_BY_ID.get(arguments[-2])
-            if self._modules and arguments[-2] and (known is None or known in _shipped):
+            is_copy = known is None or known in _shipped or self._has_copied_files(known)
+            if self._modules and arguments[-2] and is_copy:
                 # The same class with other modules is another class: its methods import these.
                 id = f"{arguments[-2].partition('+')[0]}+{self._modules.imports.digest}"
                 arguments = *arguments[:-2], id, arguments[-1]
@@ -415,11 +551,19 @@ class Finding:
 
         return made_or_known
 
+    def _has_copied_files(self, cls: type) -> bool:
+        """Whether a filter's or model's class is to read the copies of files, also where it was
+        defined."""
+        is_step = any({"enqueue", "__call__"} & vars(base).keys() for base in cls.__mro__)
+        return bool(is_step and self._modules and self._modules.imports.files)
+
     def _set_state(self, cls: type, state: Any) -> Any:
         self.defined.append(cls)
         id = internals._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(cls)
         if id in _unfinished or cls not in self._here_already:
             internals._class_setstate(cls, state)
+            if self._maker.has_stand_ins:
+                regenerate(cls)
             _unfinished.discard(id)
         return cls
 

@@ -42,6 +42,7 @@ INTERNAL = {
     "#enum": "activebroker.pickling.enums:enum_class",
     "#enum_members": "activebroker.pickling.enums:fill_members",
     "#everything": "activebroker.filters.filter:Everything",
+    "#file": "activebroker.pickling.files:placed",
     "#final_aggregate": "activebroker.windows.aggregate:FinalAggregate",
     "#function": "activebroker.filters.filter:FunctionFilter",
     "#joined": "activebroker.events.event:ParentsEvent",

@@ -43,10 +43,11 @@ def reduce_form(form: Any) -> Reduced | None:
     return partial(TypeVar, form.__name__, *constraints, **options), ()
 
 
-def reduce_annotate(function: FunctionType) -> Reduced | None:
-    """Reduce the `__annotate__` of a method, which a decorator has copied, and which would bring
-    all of its class's namespace. Return None for any other function."""
-    if function.__name__ != "__annotate__" or "__classdict__" not in function.__code__.co_freevars:
+def reduce_annotate(function: FunctionType, for_digest: bool) -> Reduced | None:
+    """Reduce an `__annotate__` that a decorator has copied. It has no source, and that of a method
+    would bring all of its class's namespace. Return None for any other function."""
+    is_of_method = "__classdict__" in function.__code__.co_freevars
+    if function.__name__ != "__annotate__" or (for_digest and not is_of_method):  # as it was stored
         return None
     return partial, (_annotations, call_annotate_function(function, Format.FORWARDREF))
 

@@ -79,6 +79,14 @@ class Revision(msgspec.Struct, frozen=True):
     place: Readers | None = None  # for all steps without one; its `count` is that of shards
     # With `Auto`: whether `place` stands for all central brokers, or is the user's choice.
     auto: Literal["", "all", "among"] = ""
+    author: str = ""
+    commit: str = ""  # of git
+    message: str = ""
+    changes: tuple[str, ...] = ()  # the lines that its apply has printed for the steps
+
+    @property
+    def envelopes(self) -> list[Envelope]:
+        return [each for step in self.steps for each in (step.envelope, step.partial) if each]
 
     @property
     def has_worked(self) -> bool:

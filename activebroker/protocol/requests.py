@@ -9,6 +9,7 @@ from activebroker.events import TypeDescription
 from activebroker.matching import EVERYTHING, Interest
 from activebroker.protocol.bookmarks import Bookmark
 from activebroker.protocol.devices import Count, ForgetDevice, ReportSpool, SpoolId
+from activebroker.protocol.files import KeepBlocks
 from activebroker.protocol.gaps import Loss, ReadGaps, ReportLosses
 from activebroker.protocol.groups import GroupRequest
 from activebroker.protocol.history import ReportAnswer
@@ -494,6 +495,7 @@ Question = (
     | ListPartitions
     | ReadRowKeys
     | ReadContinues
+    | KeepBlocks
     | ReadPlacement
     | ReportSpool
     | ReviewLoans

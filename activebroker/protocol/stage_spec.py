@@ -17,8 +17,9 @@ from activebroker.shipping.envelopes.signed_envelope import Envelope
 from predicate_extract.algebra.projection import Projection
 
 # What a place shows before it takes a filter over: that it can make an instance, and with "imports"
-# also that it has every module which the code may import.
-Proof = Literal["", "instance", "imports"]
+# also that it has every module which the code may import. With "start", in the trial before a
+# revision, it also runs the instance's `on_start`.
+Proof = Literal["", "instance", "imports", "start"]
 
 
 class InputSpec(msgspec.Struct, frozen=True, omit_defaults=True):

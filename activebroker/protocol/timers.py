@@ -5,7 +5,7 @@ from typing import Literal
 DirectoryTimer = (
     tuple[Literal["move", "paths", "reopened"], int]
     | tuple[Literal["lease", "returned", "replay", "recover", "resume", "copies", "sources"], str]
-    | tuple[Literal["tables", "stopped", "repaired", "streams"], str]
+    | tuple[Literal["tables", "stopped", "repaired", "streams", "files"], str]
 )
 Timer = (
     Literal["tick", "beat", "blocks", "awaited", "departure", "held calls"]

@@ -52,6 +52,25 @@ ADDITIONS: dict[str, Added] = {
     "LettersStored.full": Added(DEFAULTS, ignorable=True),
     "Derive.lends": Added(DEFAULTS, ignorable=True),
     #
+    # Revisions
+    **dict.fromkeys(
+        (
+            "KeepBlocks",
+            "activebroker/pickling/imports.py=2",
+            "activebroker/pickling/file_cache.py=1",
+        ),
+        Added(DEFAULTS),
+    ),
+    "StageSpec.proof=start": Added(DEFAULTS, passing=True),
+    **dict.fromkeys(
+        (f"Revision.{each}" for each in ("author", "commit", "message", "changes")),
+        Added(DEFAULTS, ignorable=True),
+    ),
+    **dict.fromkeys(
+        ("Findings.own_versions", "Findings.by_name", "Findings.has_on_start", "Version.by_name"),
+        Added(DEFAULTS, ignorable=True),
+    ),
+    #
     # The status
     **dict.fromkeys(
         ("StageWork.output", "Traffic.packets", "Traffic.resent_packets"),

@@ -20,7 +20,8 @@ from typing import Any
 
 import cloudpickle
 
-from activebroker.pickling.imports import Source, nested, own_source, statements
+from activebroker.pickling.imports import Source, own_source, statements
+from activebroker.pickling.sources import nested
 from predicate_extract.inspection import new_module
 from predicate_extract.scan.places import is_standard, module_at, package_at, place_of
 

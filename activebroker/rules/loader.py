@@ -12,8 +12,9 @@ from activebroker.core.errors import InvalidFilter
 from activebroker.filters.filter import FunctionFilter
 from activebroker.filters.log_types import with_log_types
 from activebroker.filters.transforms.new_contents import refuse_contents
-from activebroker.pickling.imports import nested, statements
+from activebroker.pickling.imports import statements
 from activebroker.pickling.pickler import dump_code, functions_in
+from activebroker.pickling.sources import nested
 from activebroker.rules import importer as importing
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.shipping.validation import check_constructor, check_function

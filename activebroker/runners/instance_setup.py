@@ -20,7 +20,8 @@ from typing import NamedTuple
 from uuid import UUID
 
 from activebroker.filters.statedict import StateDict
-from activebroker.pickling.imports import nested, statements
+from activebroker.pickling.imports import statements
+from activebroker.pickling.sources import nested
 from activebroker.pickling.stable_names import is_ours
 from activebroker.state.mutations import Use, uses_in, uses_of_self
 

@@ -136,10 +136,10 @@ def upgrades_in(version: str) -> str:
 
 def lend(runner: Lending, payload: Payload, envelope: Envelope, supplier: str) -> FilterLoan:
     """Return the loan for a device. The runner does not change."""
-    if payload.spec is None or not payload.spec.program:
+    if not (program := envelope.findings.program if envelope.findings and payload.spec else ""):
         return FilterLoan(refusal="Its broker cannot load its code.")
     if payload.spec.operator is not None:
-        return FilterLoan(version_of(envelope), payload.spec.program, runner.lent_time(supplier))
+        return FilterLoan(version_of(envelope), program, runner.lent_time(supplier))
     classes, fresh = _classes(payload), vars(payload.make())
     states, nbytes = dict[str, str](), 0
     try:
@@ -156,7 +156,7 @@ def lend(runner: Lending, payload: Payload, envelope: Envelope, supplier: str) -
                 raise NotData(f"more than {MOST_STATE >> 20} MiB of state")
     except NotData as error:
         return FilterLoan(refusal=f"It has {error}, which a device does not get.")
-    return FilterLoan(version_of(envelope), payload.spec.program, states)
+    return FilterLoan(version_of(envelope), program, states)
 
 
 def _settings(payload: Payload, envelope: Envelope, fresh: dict[str, Any]) -> object:

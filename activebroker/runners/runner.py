@@ -56,7 +56,7 @@ from activebroker.runners.state_views import NO_KEY, entries_of
 from activebroker.runners.watch import WATCH, within
 from activebroker.shipping.analysis.variables import carry
 from activebroker.shipping.envelopes.signed_envelope import Envelope
-from activebroker.shipping.payload import Payload
+from activebroker.shipping.payload import Payload, blame_step, is_of_step
 from activebroker.state.blocks import of_stream
 from activebroker.state.format import untagged
 from activebroker.state.scratch import StateUnreadable
@@ -235,7 +235,8 @@ class FilterRunner:
             instance = self._instance(batch.supplier, result)
         except BaseException as error:  # noqa: BLE001 - user code
             for seq in batch.seqs.tolist():
-                self._fail(result, error, batch.supplier, seq)
+                if not result.stopped:
+                    self._fail(result, error, batch.supplier, seq)
             return
         if result.stopped:  # by on_start
             return
@@ -656,6 +657,8 @@ class FilterRunner:
         except BaseException as error:  # noqa: BLE001 - user code
             take_back_updates()
             del forwarded[kept:]
+            if name == "on_start" and self._payload.spec is not None:  # a rule stops no others
+                blame_step(error)
             self._fail(result, self._take_back(instance, log, error), supplier, -1)
         if undo is not None:
             if undo.checks and log is not None and len(forwarded) > kept:
@@ -746,3 +749,4 @@ class FilterRunner:
             inputs = [*self._payload.parents.values()] or [self._payload.input]
             add_hint(result, hint(error, inputs))
         result.stopped |= self._stop_on_error or isinstance(error, StateUnreadable | NotUndone)
+        result.stopped |= is_of_step(error)

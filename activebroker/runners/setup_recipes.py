@@ -12,7 +12,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from activebroker.pickling.identity import is_equal
-from activebroker.pickling.imports import nested
+from activebroker.pickling.sources import nested
 from activebroker.runners.instance_setup import Setup
 from activebroker.shipping.payload import Payload
 

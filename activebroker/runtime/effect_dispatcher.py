@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from threading import Event
 from typing import TYPE_CHECKING, assert_never
@@ -31,6 +32,7 @@ from activebroker.runtime.connectors.sink_target import SinkTarget, SpoolingWrit
 from activebroker.runtime.connectors.source_threads import Driver, SourceThreads
 from activebroker.runtime.consume.backlog import gap_of
 from activebroker.runtime.consume.subscriptions import Subscriptions
+from activebroker.runtime.file_transfer import fetched
 from activebroker.runtime.publish.supplies import Supplies
 from activebroker.runtime.threads.crash_record import CrashRecord
 from activebroker.runtime.threads.portion_helper import PortionHelper
@@ -94,8 +96,9 @@ class EffectDispatcher:
             limits = structs.replace(limits, threads=True)
             crew = Crew(helpers, driver.member, driver.requests.ask_helper, registry)
             engines["python"] = crew.runner
+        fetch = partial(fetched, driver.requests)
         self.stages = StageThreads(
-            key, engines, registry, post, driver.name, limits, is_actor, crashes
+            key, engines, registry, post, driver.name, limits, is_actor, crashes, fetch
         )
         self.sources = SourceThreads(driver, key)
         self.supplies = Supplies()
@@ -106,7 +109,7 @@ class EffectDispatcher:
             from activebroker.runtime import data_directory
 
             self._writer = data_directory.DataWriter(data, self.stages.blocks, post)
-        self._helper = PortionHelper(helpers, key, registry, post)
+        self._helper = PortionHelper(helpers, key, registry, post, fetch)
         self.departed: Legacy | None = None  # what the node leaves to its successor
         self.dismissed = False
         self.launches = threading.Event()

@@ -2,7 +2,7 @@
 
 import itertools
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -17,7 +17,7 @@ from activebroker.core.errors import (
 )
 from activebroker.core.timeouts import NAME_CLAIM_TIMEOUT
 from activebroker.node.effects import Reply
-from activebroker.node.inputs import Input, RequestMade, SyncAsked
+from activebroker.node.inputs import BlocksAsked, BlocksOffered, Input, RequestMade, SyncAsked
 from activebroker.protocol.messages import CallBody
 from activebroker.protocol.portions import Help
 from activebroker.protocol.requests import ClaimName
@@ -39,7 +39,7 @@ class Requests:
     def __init__(
         self, name: str, post: Callable[[Input], None], refusal: Callable[[], Exception | None]
     ) -> None:
-        self._name, self._post, self._refusal = name, post, refusal
+        self.name, self._post, self._refusal = name, post, refusal
         self._futures: dict[int, Future[Any]] = {}
         self._ids = itertools.count(1)
         self.look: Callable[[CallBody], str] = lambda body: ""  # for what holds up a call
@@ -49,7 +49,7 @@ class Requests:
         request, future = self._ask(lambda id: RequestMade(id, body, patience))
         try:
             # The node gives up first, with a message that names the node that did not answer.
-            late = f"Node {self._name!r} itself did not answer"
+            late = f"Node {self.name!r} itself did not answer"
             return _result(future, patience, late, lambda: self.look(body), GRACE)
         finally:
             self._futures.pop(request, None)
@@ -63,6 +63,19 @@ class Requests:
 
     def tell(self, body: CallBody) -> None:
         self._post(RequestMade(next(self._ids), body, FORGOTTEN))
+
+    def offer_blocks(self, blocks: dict[str, bytes]) -> None:
+        self._post(BlocksOffered(blocks))
+
+    def read_blocks(self, names: Sequence[str], patience: float) -> dict[str, bytes] | None:
+        """Return blocks of the directory by name; None if one is gone. Raises as `call` does."""
+        request, future = self._ask(lambda id: BlocksAsked(id, tuple(names)))
+        try:
+            late = "The directory did not send a part of a file"
+            blocks: dict[str, bytes] | None = _result(future, patience, late, str)
+            return blocks
+        finally:
+            self._futures.pop(request, None)
 
     def sync(self, outlet: int | None, buffer: PublishBuffer, patience: float) -> None:
         """See `Runtime.sync`. The buffer of a supplier that has ended has no outlet."""
@@ -93,8 +106,8 @@ class Requests:
         """That this node is closed is not final for another process, which may try again."""
         if not isinstance(error, Closed):
             return error
-        text = f"Broker {self._name!r} is stopping."
-        return Unreachable(text, cause=Cause.PROCESS_LOST, node=self._name)
+        text = f"Broker {self.name!r} is stopping."
+        return Unreachable(text, cause=Cause.PROCESS_LOST, node=self.name)
 
     def _ask(self, make: Callable[[int], Input]) -> tuple[int, Future[Any]]:
         request = next(self._ids)

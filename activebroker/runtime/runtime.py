@@ -41,10 +41,12 @@ from activebroker.node.inputs import (
 )
 from activebroker.node.node import Node
 from activebroker.protocol.copies import Head
+from activebroker.protocol.files import time_for
 from activebroker.protocol.members import Invited, SetClock
 from activebroker.protocol.messages import CallBody, FailuresReported
 from activebroker.protocol.requests import Unsubscribe
 from activebroker.protocol.specs import REGISTRAR, DataId, Member, Offsets
+from activebroker.runtime import file_transfer
 from activebroker.runtime.consume.queue import EventQueue
 from activebroker.runtime.effect_dispatcher import EffectDispatcher
 from activebroker.runtime.publish.buffer import PublishBuffer
@@ -276,9 +278,11 @@ class Runtime:
         """Ask the directory for something and wait for the answer.
 
         Raises the error of the answer, or DeadlineExceeded; Closed or Unreachable if the node has
-        ended.
+        ended. The files of a request's filters are stored first, and give it more time.
         """
-        return self.requests.call(body, patience)
+        for file in (files := file_transfer.files_in(body)):
+            file_transfer.send(self.requests, file)
+        return self.requests.call(body, patience + time_for(files))
 
     def sync(self, buffer: PublishBuffer, patience: float) -> None:
         """Wait until all that the node has taken from a buffer is acknowledged. Raises as `request`

@@ -29,6 +29,8 @@ from activebroker.filters.transforms.output_type import name_of
 from activebroker.filters.transforms.transform import BatchTransform, Transform
 from activebroker.pickling.definitions import classes_of, meant
 from activebroker.pickling.imports import Imports, imports_after
+from activebroker.pickling.origins import claim
+from activebroker.shipping.envelopes.findings import Findings
 from activebroker.shipping.envelopes.lineage import Chosen, Fields, Lineage
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.partitioning import scheme_of
@@ -60,11 +62,14 @@ class FilterSpec:
     given_options: Mapping[str, Any] = field(default_factory=dict)  # of `Async`
     fields: Chosen = None
     imports: Imports | None = None  # of its envelope: the modules' files may have changed since
-    program: str = ""  # of its envelope, with sources that this process may lack
+    findings: Findings | None = None  # of its envelope: this process may have other packages
     keys_apart: bool = False  # see `is_shared`
     has_variables: bool = False  # it is a function with state, which all suppliers share
     # An operator makes a class for its results: once, so that it is the one that is shipped.
     _outputs: dict[Any, EventType] = field(default_factory=dict, compare=False, repr=False)
+
+    def __post_init__(self) -> None:
+        claim(self.written, is_ours_to_run=self.written is self.cls)
 
     def continuing(self, envelope: Envelope) -> FilterSpec:
         """Return this spec with the lineage, identity and options of an envelope that packs it."""
@@ -72,8 +77,7 @@ class FilterSpec:
             self, lineage=envelope.lineage, identity=envelope.identity, fields=envelope.fields
         )
         spec = spec.divided_like(envelope)
-        program = envelope.findings.program if envelope.findings else ""
-        spec = replace(spec, imports=imports_after(envelope.body), program=program)
+        spec = replace(spec, imports=imports_after(envelope.body), findings=envelope.findings)
         if envelope.calls is None:
             return spec
         promises = {"deterministic": not envelope.commits, "needs": envelope.needs}

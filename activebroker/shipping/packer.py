@@ -16,6 +16,7 @@ from activebroker.core.combinations import Feature, check
 from activebroker.core.errors import (
     FilterNotPicklable,
     InvalidFilter,
+    PayloadRefused,
 )
 from activebroker.core.escaping import encodable
 from activebroker.events import (
@@ -32,6 +33,7 @@ from activebroker.filters.declarations import (
     parameters,
 )
 from activebroker.filters.event_time.operator import NONDETERMINISTIC
+from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.key_selector import check_keyed
 from activebroker.filters.keyed import KeyedFilter, declared_key, leaves_sharing_open
 from activebroker.filters.needs import needs_of
@@ -49,7 +51,8 @@ from activebroker.pickling.identity import (
     text_digest,
 )
 from activebroker.pickling.imports import imports_after
-from activebroker.pickling.pickler import dump_code
+from activebroker.pickling.origins import unclaimed
+from activebroker.pickling.pickler import Mocked, dump_code
 from activebroker.shipping.analysis.column_obstacles import why_python
 from activebroker.shipping.analysis.declared_purity import copied_by, counts_as_pure
 from activebroker.shipping.analysis.expressions import expressions_of
@@ -58,7 +61,7 @@ from activebroker.shipping.analysis.projection import FieldUsage, chosen_by, onl
 from activebroker.shipping.analysis.purity import with_digest
 from activebroker.shipping.envelopes.findings import findings_of
 from activebroker.shipping.envelopes.outputs import PackedOutput, is_decided
-from activebroker.shipping.envelopes.package_versions import versions_of
+from activebroker.shipping.envelopes.package_versions import own_versions_of, versions_of
 from activebroker.shipping.envelopes.signed_envelope import Envelope, signed
 from activebroker.shipping.event_time import (
     alignment_of,
@@ -136,6 +139,14 @@ def pack(
             given = args, compared_attributes(instance)
             digest, text = identity(spec.code[:3]), text_digest(cls, *given)
             former, portable = former_identity(spec.code[:3]), portable_identity(spec.code[:3])
+        own_versions, by_name = own_versions_of(installed), ""
+        if named and own_versions:
+            with unclaimed():
+                by_name = identity(spec.code[:3])
+    except InvalidFilter, PayloadRefused:  # of a file
+        raise
+    except (Mocked, OSError) as error:
+        raise FilterNotPicklable(f"Filter {spec.name} cannot be shipped: {error}.") from error
     except (SyntaxError, ImportError) as error:
         raise InvalidFilter(
             f"Filter {spec.name} imports a module that cannot be shipped: {error}"
@@ -215,7 +226,11 @@ def pack(
     )
     why = why_python(spec, parents or {"": input_type}, extraction, unsigned)
     findings = msgspec.structs.replace(
-        findings_of(extraction, why, versions_of(installed)),
+        findings_of(extraction, why),
+        versions=spec.findings.versions if spec.findings else versions_of(installed),
+        own_versions=spec.findings.own_versions if spec.findings else own_versions,
+        by_name=by_name,
+        has_on_start=spec.cls.on_start is not FIFOFilter.on_start and not keyed,
         # The analysis of a join has seen the events of one parent only.
         copies=None if parents else copied_fields(spec, input_type, extraction),
         disorder=disorder_of(spec, parents or {"": input_type}),

@@ -1,8 +1,9 @@
 """Unpacks an envelope into a payload, from which a runner makes instances of the filter.
 
-`unpack` refuses a bad signature, another format or another Python version *before* anything is
-unpickled. `load` adds fallbacks for code that cannot run: an exact predicate replaces its filter,
-and a built-in operator, or the filter of a log or a sink, loads under any Python.
+`unpack` refuses a bad signature, another format, or bytecode of another Python that has no sources,
+*before* anything is unpickled. `load` adds fallbacks for code that cannot run: an exact predicate
+replaces its filter, and a built-in operator, or the filter of a log or a sink, loads under any
+Python.
 """
 
 import copy
@@ -26,11 +27,12 @@ from activebroker.events import (
 from activebroker.filters.filter import FIFOFilter
 from activebroker.filters.tables.table import Table, unpickled_tables
 from activebroker.pickling.definitions import is_live
+from activebroker.pickling.libraries import users_line
 from activebroker.pickling.modules import Modules
 from activebroker.pickling.namespace import Namespace
 from activebroker.pickling.pickler import load_code, modules_in
+from activebroker.pickling.sources import PYTHON, dotted
 from activebroker.shipping.envelopes.signed_envelope import (
-    PYTHON_VERSION,
     Envelope,
     signer,
     verify,
@@ -40,6 +42,8 @@ from activebroker.shipping.portable import forwards_all, load_portable
 from activebroker.state.format import note_function
 from predicate_extract import Predicate, PredicateFormatError
 from predicate_extract.algebra.header import reader
+
+_OF_STEP = "__of_step__"
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +100,15 @@ class Payload:
         if self.values:
             for name, value in copy.deepcopy(dict(self.values)).items():
                 setattr(instance, name, value)
+
+
+def blame_step(error: BaseException) -> None:
+    """Mark an error as the filter's own, which stops it: no event is to blame, and none is lost."""
+    vars(error)[_OF_STEP] = True
+
+
+def is_of_step(error: BaseException) -> bool:
+    return _OF_STEP in vars(error)
 
 
 def load(envelope: Envelope, key: bytes, registry: TypeRegistry) -> Payload:
@@ -155,13 +168,13 @@ def unpack(envelope: Envelope, key: bytes) -> Payload:
             f"Filter {envelope.name} is code of the invited member {envelope.author!r}. It is "
             "loaded only in that member's processes and in confined workers."
         )
-    if tuple(envelope.python) != PYTHON_VERSION:
+    if not (tuple(envelope.python) == PYTHON or envelope.crosses_pythons):
         raise PayloadRefused(
-            f"Filter {envelope.name} was packed by Python {_dotted(envelope.python)}; this process "
-            f"runs {_dotted(PYTHON_VERSION)}. Use the same minor version on both sides. A stored "
-            "filter continues with its state when it is deployed again.",
+            f"Filter {envelope.name} was packed by Python {dotted(envelope.python)} without its "
+            f"source; this process runs {dotted(PYTHON)}. A stored filter continues with its state "
+            "when this release deploys it again.",
             cause="other-python",
-            python=_dotted(envelope.python),
+            python=dotted(envelope.python),
         )
     modules = modules_in(envelope.body)
     return _payload(envelope, lambda: load_code(envelope.body, FIFOFilter, 0, modules), modules)
@@ -177,19 +190,32 @@ def _payload(
             shipped, defined, imported = read()
         cls, args, instance, values, input_cls, output_cls, special, parents = shipped
         spec = FilterSpec(cls, args, instance).with_values(values).continuing(envelope)
+    except PayloadRefused as error:
+        if error.cause != "other-python":
+            raise
+        text = f"Filter {envelope.name} cannot be loaded here: {error} Define it in a file, or "
+        text += "deploy it again with this version of Python."
+        raise PayloadRefused(text, cause=error.cause, **error.details) from None
     except Exception as error:
+        remedy = "One of its values cannot be unpickled there: create it in on_start instead"
+        if isinstance(error, ImportError | AttributeError):
+            remedy = "Install what it imports there"
         raise PayloadRefused(
-            f"Filter {envelope.name} cannot be loaded here: {type(error).__name__}: {error}. "
-            "Install what it imports there."
+            f"Filter {envelope.name} cannot be loaded here: {type(error).__name__}: {error}"
+            f"{users_line(error)}. {remedy}."
         ) from error
 
     def make() -> FIFOFilter:
         # Copies, so that the instances of several streams share nothing.
         made: FIFOFilter
-        if spec.instance is not None:
-            made = copy.deepcopy(spec.instance)
-        else:
-            made = spec.cls(*copy.deepcopy(args)) if args else spec.cls()
+        try:
+            if spec.instance is not None:
+                made = copy.deepcopy(spec.instance)
+            else:
+                made = spec.cls(*copy.deepcopy(args)) if args else spec.cls()
+        except Exception as error:
+            blame_step(error)
+            raise
         payload.reconfigure(made)
         return made
 
@@ -217,7 +243,3 @@ def _payload(
     ):
         payload.types.register(event_type)
     return payload
-
-
-def _dotted(version: tuple[int, int]) -> str:
-    return ".".join(map(str, version))

@@ -5,7 +5,6 @@ as values. It may import only from the standard library. `filters/source/definit
 """
 
 import ast
-import copy
 import dataclasses
 import dis
 import hashlib
@@ -17,8 +16,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
-from typing import TYPE_CHECKING, Any
-from weakref import WeakKeyDictionary
+from typing import Any
 
 import pyarrow as pa
 
@@ -34,25 +32,27 @@ from activebroker.filters.filter import FIFOFilter, FunctionFilter
 from activebroker.filters.key_selector import key_fields
 from activebroker.filters.keyed import KeyedFilter
 from activebroker.filters.source.programs import FIRST_FORMAT, FORMAT, format_of
+from activebroker.filters.source.pythons import (
+    PYTHON,
+    VARYING_BUILTINS,
+    VARYING_MODULES,
+    VARYING_NAMES,
+)
 from activebroker.filters.source.runner import SourceMap
 from activebroker.filters.source.values import SCALARS, NotData, Writer
 from activebroker.filters.transforms.map import Map
+from activebroker.pickling.sources import Text, enclosed, source_of
 from activebroker.shipping.device_syntax import NEWER_BUILTINS, written_for_devices
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.filter_spec import FilterSpec
 from predicate_extract.algebra.functions import MATCHING
 from predicate_extract.inspection import globals_of
-from predicate_extract.report import Weaken
-
-if TYPE_CHECKING:
-    from predicate_extract.analysis.source.nodes import FunctionNode
 
 MOST_BYTES = 64 << 10
 BY_PREDICATE = "Its predicate and its fields are all that a device needs of it."
 _OURS = FIFOFilter, FunctionFilter, KeyedFilter, SourceMap, Event
 _KINDS = {Int: pa.int64(), Float: pa.float64(), Str: None, Bool: None}
 _NAMES = {Int: "int", Float: "float", Str: "str", Bool: "bool"}
-_sources: WeakKeyDictionary[CodeType, str] = WeakKeyDictionary()
 # Members that `type` and `dataclass` make, or that only describe a class.
 _GENERATED = re.compile(
     r"__(dict|weakref|doc|slots|match_args|annotat\w+|orig_bases|parameters|firstlineno|qualname"
@@ -127,6 +127,7 @@ def unfit(envelope: Envelope) -> str:
         "It runs on several brokers.": envelope.lineage.partitioned,
         "It is a set of rules.": envelope.several,
         "It is async, or takes batches.": envelope.calls or envelope.batches,
+        "It has files.": envelope.files,
         "It uses tables or shared objects.": envelope.tables or envelope.table or envelope.shares,
         "It has hooks that the broker calls.": envelope.intercepts or envelope.idle_after,
     }
@@ -139,9 +140,12 @@ def write_program(spec: FilterSpec, input: EventType, output: EventType) -> str:
     fields = [_fields(each) for each in (input, output)]
     if issubclass(spec.cls, KeyedFilter) and any("." in e for e in key_fields(spec.cls) or ()):
         raise NotData("a nested field as its key")
-    writer = _Code(json.loads(spec.program)["sources"] if spec.program else {})
+    known = spec.findings and spec.findings.program  # release 0.5 has stored sources only there
+    writer = _Code(json.loads(known)["sources"] if known else {})
     try:
         tree, scopes = writer.trees(spec, input, output)
+        if varying := sorted({name for each in writer.functions for name in _varying(each)}):
+            tree = ["python", PYTHON, varying[0], tree]  # earlier clients decline this too
         format = FORMAT if _is_map(spec) else FIRST_FORMAT
         program = {"format": format, "type": input.name, "fields": fields, "scopes": scopes}
         program |= {"sources": writer.sources, "values": tree}
@@ -235,11 +239,9 @@ class _Code(Writer):
         about = code.co_qualname, code.co_firstlineno, code.co_code, code.co_linetable
         key = hashlib.sha256(repr(about).encode()).hexdigest()[:8]
         if (source := "" if self._known is None else self._known.get(key)) is None:
-            try:
-                if (source := _sources.get(code)) is None:
-                    source = _sources[code] = _source(code, _node_of(function))
-            except Weaken:
-                raise NotData(f"{function.__qualname__} without its source") from None
+            if (text := source_of(function)) is None:
+                raise NotData(f"{function.__qualname__} without its source")
+            source = _source(text, code.co_qualname, code.co_freevars)
         if self.sources.setdefault(key, source) != source or vars(function).keys() - {
             "__wrapped__"
         }:
@@ -300,6 +302,18 @@ def _scope(function: FunctionType) -> tuple[Any, ...]:
     return names, cells, function.__defaults__, function.__kwdefaults__
 
 
+def _varying(function: FunctionType) -> set[str]:
+    """The functions and modules that a function uses, and whose results depend on the Python."""
+    used, imported, mentioned = _names(function)
+    values = (function.__globals__.get(name) for name in used)
+    homes = (
+        e.__name__ if isinstance(e, ModuleType) else getattr(e, "__module__", "") for e in values
+    )
+    modules = {str(each).partition(".")[0] for each in (*imported, *homes)}
+    builtins = VARYING_BUILTINS.intersection(used).difference(function.__globals__)
+    return {*builtins, *VARYING_MODULES & modules, *VARYING_NAMES.intersection(mentioned)}
+
+
 def _names(function: FunctionType) -> tuple[list[str], list[str], tuple[str, ...]]:
     """The globals that a function uses, the modules that it imports, and all names in it."""
     found = [_names_in(code) for code in codes(function)]
@@ -318,34 +332,17 @@ def _names_in(code: CodeType) -> tuple[list[str], list[str]]:
     return used, [each.argval for each in steps if each.opname == "IMPORT_NAME"]
 
 
-def _node_of(function: FunctionType) -> FunctionNode:
-    # Imported late: a program that only publishes does not need the analysis.
-    from predicate_extract.analysis.source.trusted import trusted_source
-
-    return trusted_source(function).node
-
-
-def _source(code: CodeType, node: FunctionNode) -> str:
-    """Return a function's source, nested in a class and a function, which provide its private names
-    and its free variables."""
-    node = copy.deepcopy(node)
-    node.args.defaults, node.args.kw_defaults = [], [None] * len(node.args.kwonlyargs)
-    for part in ast.walk(node):  # annotations may name what a device lacks
+@lru_cache(maxsize=256)
+def _source(text: Text, qualname: str, free: tuple[str, ...]) -> str:
+    """Return a function's source as a device compiles it. Raises NotData."""
+    tree = enclosed(text.node(), qualname, free)
+    for part in ast.walk(tree):  # annotations may name what a device lacks
         if isinstance(part, ast.arg):
             part.annotation = None
         elif isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef):
             part.returns = None
-    if not isinstance(node, ast.Lambda):
-        node.decorator_list, vars(node)["type_params"] = [], []
-    *scopes, _ = code.co_qualname.split(".")
-    pairs = zip(scopes, [*scopes[1:], ""], strict=False)
-    owner = [name for name, after in pairs if "<" not in name and after != "<locals>"]
-    free = ", ".join(name for name in code.co_freevars if name != "__class__")
-    tree: Any = ast.parse(f"class {(['_', *owner])[-1]}:\n def _({free}): pass")
-    # Its own name is a global unless it is free, although the `def` is within a function.
-    is_named = not isinstance(node, ast.Lambda) and node.name not in code.co_freevars
-    head = [ast.Global([node.name])] if is_named and not isinstance(node, ast.Lambda) else []
-    tree.body[0].body[0].body = [*head, ast.Expr(node) if isinstance(node, ast.Lambda) else node]
+    if not isinstance(tree.body[0], ast.ClassDef):
+        tree.body = [ast.ClassDef("_", body=vars(tree.body[0])["body"])]
     return written_for_devices(tree)
 
 

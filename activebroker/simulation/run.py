@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
+from activebroker.directory.pipelines import files as stored_files
 from activebroker.directory.placement import automatic
 from activebroker.directory.pushdown import bursts
 from activebroker.directory.recovery.scheduler import LONGEST_WAIT
@@ -50,6 +51,7 @@ from activebroker.simulation.durable.members import GUEST, hosts_of_members, pla
 from activebroker.simulation.durable.pipelines import play_pipelines
 from activebroker.simulation.durable.replays import PastFilter
 from activebroker.simulation.durable.world import DurableWorld
+from activebroker.simulation.jobs import files
 from activebroker.simulation.jobs.play import Play
 from activebroker.simulation.model.outcome import Outcome
 from activebroker.simulation.model.scenario import (
@@ -153,6 +155,10 @@ def _lowered_thresholds(scenario: Scenario) -> Iterator[None]:
     """Let a small and short run reach the code for large and long ones."""
     low: dict[tuple[object, str], object] = {(Transformer, "LEAST_ROWS"): 2, (decoding, "_FEW"): 1}
     low[bypass, "LEAST_ROWS"], low[bypass, "SKIPPED"] = 1, 2
+    low[stored_files, "UNUSED_FILE_TIMEOUT"], low[stored_files, "REVIEW"] = (
+        files.UNUSED,
+        files.REVIEW,
+    )
     if scenario.job and scenario.job.blooms:
         low[key_set, "MOST_LISTED"] = 2
     if scenario.job and scenario.job.views:

@@ -323,7 +323,10 @@ class _Job:
 
     def frames(self, spark: SparkSession, given: dict[str, Rows], sinks: Sinks) -> Frames:
         # First: Spark forgets the filters' broadcasts when it pickles a function.
-        found = shipped({}, spark)
+        envelopes = (
+            e for own in self._recording.steps for e in (own.step.envelope, own.step.partial)
+        )
+        found = shipped({}, spark, tuple({file for e in envelopes if e for file in e.files}))
         lost, readers = losses.accumulator(spark), dict[str, Sources | StoredLog]()
         inputs: dict[str, Callable[[bool], Rows]] = {}
         for name in self._recording.roots:
@@ -356,7 +359,7 @@ class _Job:
             own = (
                 spark.sparkContext.broadcast(pins) if pins and not is_remote(spark) else dict(pins)
             )
-            return Plan(inputs, self._steps, Shipped(own, found.broadcasts if found else ()), lost)
+            return Plan(inputs, self._steps, (found or Shipped({}, ()))._replace(pins=own), lost)
 
         pins: dict[str, Pin] = {}
         for table in self._recording.tables.values():

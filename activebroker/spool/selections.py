@@ -10,6 +10,7 @@ While nobody wants its events, a new subscriber, a watermark and an acknowledgem
 import copy
 import hashlib
 import json
+import re
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 
 from activebroker.events import JSON, EventType
 from activebroker.events.columns.scalars import Bool, Float, Int, Str
+from activebroker.filters.source.pythons import PYTHON, UNICODE_FUNCTIONS, VARYING_FUNCTIONS
 from activebroker.io.driver.numbered import ParsedSet, paced_of, predicate_of
 from activebroker.io.driver.partition import Demand
 from activebroker.matching import interest
@@ -29,9 +31,11 @@ from activebroker.records.target import Target, parsed_type, target_of
 from activebroker.spool.uploads import Clock, Condition, Selection
 from predicate_extract import TRUE, Field, Predicate
 from predicate_extract.algebra import projection
-from predicate_extract.algebra.substitution import substituted
+from predicate_extract.algebra.substitution import replaced, substituted
+from predicate_extract.algebra.terms import Call, Const, Term
 
 MOST_BYTES = 64 << 10  # of a predicate; a larger one would cost a device more than it saves
+_RAISING = Call("sqrt", (Field(()),))  # a device sends an event on which the predicate raises
 _TYPES = {Int: "integer", Float: "number", Str: "string", Bool: "boolean"}
 
 
@@ -87,7 +91,27 @@ def _condition(predicate: Predicate, target: Target, exact: bool = False) -> Con
     text = interest.sufficient(own)
     if own == TRUE or len(text) > MOST_BYTES or text == interest.EVERYTHING.json:
         return None
-    return Condition(json.loads(text), types)
+    if not _calls(own, VARYING_FUNCTIONS | UNICODE_FUNCTIONS):
+        return Condition(json.loads(text), types)
+    common = replaced(own, lambda term: _RAISING if _varies(term) else None)
+    native = {} if common == own else json.loads(text)
+    return Condition(json.loads(interest.sufficient(common)), types, PYTHON, native)
+
+
+def _calls(term: Term, names: frozenset[str]) -> bool:
+    return _is_call(term, names) or any(_calls(each, names) for each in term.operands())
+
+
+def _is_call(term: Term, names: frozenset[str]) -> bool:
+    """Whether a term applies one of these functions, perhaps to each item of a list."""
+    if not isinstance(term, Call) or term.function not in ("some", "each"):
+        return isinstance(term, Call) and term.function in names
+    texts = (str(each.value) for each in term.args if isinstance(each, Const))
+    return any(not names.isdisjoint(re.findall(r"\w+(?=\()", each)) for each in texts)
+
+
+def _varies(term: Term) -> bool:
+    return _is_call(term, VARYING_FUNCTIONS)
 
 
 def _by_key(field: Field, target: Target) -> Field:

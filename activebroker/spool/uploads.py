@@ -186,6 +186,13 @@ class Condition(Struct, frozen=True, omit_defaults=True):
         dict[str, list[str]],
         _about("By key, the JSON types of the values that it can judge. Other events are sent."),
     ] = {}
+    python: Annotated[
+        str,
+        _about("If given, a device with another Python sends all events with non-ASCII text."),
+    ] = ""
+    native: Annotated[
+        dict[str, Any], _about("A sharper predicate, for devices with that version of Python.")
+    ] = {}
 
 
 class Clock(Struct, frozen=True):

@@ -18,22 +18,23 @@ from activebroker.pickling.namespace import (
     resolved,
 )
 from activebroker.pickling.pickler import Finding
+from activebroker.pickling.sources import CodeMaker
 from activebroker.pickling.stable_names import resolve
 
 
-def loads(data: bytes, start: int) -> Any:
+def loads(data: bytes, start: int, maker: CodeMaker) -> Any:
     """Unpickle a state from byte `start`, matching fields by name. Raises as `format.loads`
     does."""
     file = io.BytesIO(data)
     file.seek(start)
-    return _ChangedClassUnpickler(file, None).load()
+    return _ChangedClassUnpickler(file, maker).load()
 
 
 class _ChangedClassUnpickler(Finding, pickle._Unpickler):
     stack: list[Any]
 
-    def __init__(self, file: io.BytesIO, copied: type | None) -> None:
-        super().__init__(file, copied, current().modules)
+    def __init__(self, file: io.BytesIO, maker: CodeMaker) -> None:
+        super().__init__(file, None, current().modules, maker)
         self._former: dict[type, list[str]] = {}  # the fields of classes that have others now
 
     def resolve(self, name: str) -> Any:

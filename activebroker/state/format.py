@@ -3,7 +3,7 @@
     MAGIC, format, major, minor, pickle
 
 The three numbers are a byte each. `major` and `minor` are those of the Python whose bytecode is in
-the pickle, and 0 if there is none; another Python would crash on it. The pickle refers to the
+the pickle, and 0 if there is none; another Python compiles its source. The pickle refers to the
 user's classes and functions by name, and to ours by stable names (see `pickling/`). Format 0, which
 checkpoints of Spark queries may hold, is a pickle alone. Format 2 has no pickle: it is the part of
 a keyed filter's state that names the blocks of its store (`runners/keyed/key_table.py`).
@@ -14,7 +14,6 @@ come before it, after `OWN`.
 
 import hashlib
 import pickle
-import sys
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property
@@ -28,15 +27,14 @@ from activebroker.events.columns.generic import described_class, description_of
 from activebroker.pickling import pickler
 from activebroker.pickling.event_classes import reduce_object
 from activebroker.pickling.namespace import Namespace, Reshaped, current, named
+from activebroker.pickling.sources import PYTHON, CodeMaker, dotted, has_code
 from activebroker.state import changed_classes
 
 FORMAT, NEWEST = 1, 2
 MAGIC, OWN = b"\xabSTA", b"\xabOWN"
 _HEAD = len(MAGIC) + 3
-_PYTHON, _ANY_PYTHON = bytes(sys.version_info[:2]), bytes(2)
+_PYTHON, _ANY_PYTHON = bytes(PYTHON), bytes(2)
 PORTABLE, STORED = (MAGIC + bytes([each]) + _ANY_PYTHON for each in (FORMAT, NEWEST))  # heads
-# The two strings by which cloudpickle makes a code object, with their opcodes.
-_OF_CODE = (b"\x8c\x0d_builtin_type", b"\x8c\x08CodeType")
 
 
 def dumps(value: Any) -> bytes:
@@ -48,8 +46,8 @@ def dumps(value: Any) -> bytes:
 def loads(state: bytes) -> Any:
     """Unpickle the result of `dumps`, with the classes of the namespace in use. This runs code.
 
-    Raises PayloadRefused for a newer format, for bytecode of another Python, and for an unknown
-    name; otherwise whatever unpickling raises.
+    Raises PayloadRefused for a newer format, for code of another Python without source, and for an
+    unknown name; otherwise whatever unpickling raises.
     """
     if state[:1] == pickle.PROTO:
         return pickler.loads(state)
@@ -63,7 +61,11 @@ def loads(state: bytes) -> Any:
     try:
         with suppress(Reshaped):
             return loads_unchanged(state)
-        return changed_classes.loads(state, _HEAD)
+        return changed_classes.loads(state, _HEAD, _maker(state))
+    except PayloadRefused as error:
+        if error.cause != "other-python":
+            raise
+        raise _of_other_python(error.details["python"], f" {error}") from None
     except (ImportError, AttributeError) as error:  # a package is missing, or a member of an enum
         raise PayloadRefused(
             f"The filter's state refers to what is not here: {error_line(error)}. Install it, or "
@@ -74,7 +76,13 @@ def loads(state: bytes) -> Any:
 
 def loads_unchanged(state: bytes) -> Any:
     """As `loads` for a state of this process; raises Reshaped if a class has other fields now."""
-    return pickler.loads(state, start=_HEAD, modules=current().modules)
+    return pickler.loads(state, start=_HEAD, modules=current().modules, maker=_maker(state))
+
+
+def _maker(state: bytes) -> CodeMaker:
+    """Code that release 0.5 has stored has no source, and is looked for in the filter's code."""
+    major, minor = state[_HEAD - 2 : _HEAD]
+    return CodeMaker((major, minor) if major else PYTHON, current().functions)
 
 
 def tagged(snapshot: bytes) -> bytes:
@@ -89,6 +97,8 @@ def untagged(stored: bytes) -> bytes:
     if stored[: len(OWN)] != OWN:
         return stored
     _check(stored)
+    if (python := stored[_HEAD - 2 : _HEAD]) != _PYTHON:  # the filter itself would unpickle it
+        raise _of_other_python(dotted((python[0], python[1])))
     return stored[_HEAD:]
 
 
@@ -113,29 +123,26 @@ def _digest(function: object) -> bytes | None:
         return None
 
 
-def has_code(data: bytes) -> bool:
-    # In the bytes, since a state may hold pickles that others have made.
-    return all(each in data for each in _OF_CODE)
-
-
 def _check(state: bytes) -> None:
-    format, python = state[len(MAGIC)], state[len(MAGIC) + 1 : _HEAD]
-    if format > FORMAT:
+    if (format := state[len(MAGIC)]) > FORMAT:
         raise PayloadRefused(
             f"The filter's state has format {format}, which is newer than this release reads "
             f"({FORMAT}). Upgrade activebroker.",
             cause="newer-format",
             format=format,
         )
-    if python not in (_PYTHON, _ANY_PYTHON):
-        theirs, ours = (".".join(map(str, each)) for each in (python, _PYTHON))
-        raise PayloadRefused(
-            f"The filter's state holds code, such as a lambda, that was compiled by Python "
-            f"{theirs}, and this is Python {ours}. Run it with Python {theirs}, and upgrade it "
-            "there to a filter that keeps only data and functions of its module in attributes.",
-            cause="other-python",
-            python=theirs,
-        )
+
+
+def _of_other_python(theirs: str, what: str = "") -> PayloadRefused:
+    return PayloadRefused(
+        f"The filter's state holds code, such as a lambda, that was compiled by Python {theirs}, "
+        f"and this is Python {dotted(PYTHON)}.{what} Deploy the filter with that code unchanged. "
+        f"If it is so already, run it with Python {theirs} and the release that stored it, and "
+        "upgrade it there to a filter that keeps only data and functions of its module in "
+        "attributes.",
+        cause="other-python",
+        python=theirs,
+    )
 
 
 class StatePickler(pickler.Pickler):
@@ -170,6 +177,8 @@ _LOOKED_AT = (*pickler.LOOKED_AT, Enum, msgspec.Struct)
 
 class _FunctionPickler(StatePickler):
     """A state pickler that writes functions with their closures and globals, not as references."""
+
+    has_sources = False
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, FunctionType):

@@ -7,7 +7,7 @@ from itertools import pairwise, takewhile
 from types import CodeType
 from typing import Literal, NamedTuple
 
-from activebroker.pickling.imports import nested
+from activebroker.pickling.sources import nested
 
 WRITERS = {  # the methods that change a container, and return nothing
     *("add", "append", "appendleft", "clear", "discard", "extend", "extendleft", "insert", "put"),

@@ -25,6 +25,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType, NoneType
 from typing import Any, NamedTuple
 
 from activebroker.pickling import pickler
+from activebroker.pickling.sources import has_code
 from activebroker.pickling.stable_names import is_ours
 from activebroker.state import format
 
@@ -94,7 +95,7 @@ class SeparatePickler:
         try:
             used.dump(root)
             data = self._file.getvalue()
-            if used.shipped or format.has_code(data):
+            if used.shipped or has_code(data):
                 return Pickled(None, len(data))
             is_simple = len(data) <= SHORT and _LEAVES.issuperset(map(type, values))
             is_simple |= len(data) <= unchecked

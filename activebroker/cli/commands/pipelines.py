@@ -42,6 +42,9 @@ Timeout = Annotated[
         "migration of keys that advances.",
     ),
 ]
+Message = Annotated[
+    str, typer.Option("--message", "-m", help="Why; `pipelines` shows it.", show_default=False)
+]
 Migrations = Annotated[
     list[str] | None,
     typer.Option(
@@ -95,6 +98,7 @@ def apply(
     key: Key = None,
     as_json: AsJson = False,
     migrate: Migrations = None,
+    message: Message = "",
 ) -> None:
     """Make the fabric equal to a pipeline while events flow: all of its changes, or none.
 
@@ -107,6 +111,7 @@ def apply(
         name = getattr(function, "__name__", "") if name is None else name
         migrations = _migrations(migrate or [])
         logging.getLogger("activebroker.fabric.pipelines.shadow").setLevel(logging.INFO)
+        logging.getLogger("activebroker.runtime.file_transfer").setLevel(logging.INFO)
         log_progress()
         with _plain_warnings(), visit("apply", address, key) as fabric:
             watch = _watch(fabric, name)
@@ -121,6 +126,7 @@ def apply(
                 shadow=shadow,
                 backfill=backfill,
                 migrate=migrations,
+                message=message,
             )
             fabric.await_backfills()
             gaps = watch.gaps()
@@ -161,6 +167,7 @@ def rollback(
     key: Key = None,
     as_json: AsJson = False,
     migrate: Migrations = None,
+    message: Message = "",
 ) -> None:
     """Return a pipeline to the code of an earlier revision, with its present state."""
     with redirect_stdout(sys.stderr):
@@ -169,7 +176,13 @@ def rollback(
     with _plain_warnings(), visit("rollback", address, key) as fabric:
         watch = _watch(fabric, pipeline)
         changes = fabric.rollback(
-            pipeline, to=to, dry_run=dry_run, prune=prune, timeout=timeout, migrate=migrations
+            pipeline,
+            to=to,
+            dry_run=dry_run,
+            prune=prune,
+            timeout=timeout,
+            migrate=migrations,
+            message=message,
         )
         _report(changes, dry_run, as_json)
         watch.check()
@@ -177,7 +190,9 @@ def rollback(
 
 def pipelines(
     address: Address,
-    pipeline: Annotated[str | None, typer.Argument(help="Only this pipeline.")] = None,
+    pipeline: Annotated[
+        str | None, typer.Argument(help="Show who has changed what in this one.")
+    ] = None,
     key: Key = None,
     as_json: AsJson = False,
 ) -> None:
@@ -191,13 +206,21 @@ def pipelines(
     if as_json:
         print_json(found)
         return
-    table = Table("pipeline", "revision", "applied", "changes", box=None, pad_edge=False)
+    table = Table("pipeline", "revision", "applied", "changes", "message", box=None, pad_edge=False)
     for each in found:
         applied = f"{datetime.fromtimestamp(each['time']).astimezone():%Y-%m-%d %H:%M:%S}"
         state = f"; {each['error'] or 'incomplete'}" * bool(each["error"] or not each["finished"])
         cells = each["pipeline"], str(each["number"]), applied, each["summary"] + state
-        table.add_row(*map(plain, cells))
-    console().print(table if found else "There are no pipelines.")
+        table.add_row(*map(plain, (*cells, each["message"].partition("\n")[0])))
+        if pipeline is not None:
+            by = [f"by {each['author']}"] * bool(each["author"])
+            by += [f"commit {each['commit']}"] * bool(each["commit"])
+            head = ", ".join([f"Revision {each['number']}", applied, *by])
+            body = [*each["message"].splitlines(), *"\n".join(each["changes"]).splitlines()]
+            for line in (f"{head}: {cells[-1]}", *(f"  {line}" for line in body)):
+                console().print(plain(line), soft_wrap=True)
+    if pipeline is None:
+        console().print(table if found else "There are no pipelines.")
 
 
 @contextmanager

@@ -18,4 +18,5 @@ def reporting_errors(function: Callable[[Fabric], object], target: str) -> Calla
         except Exception as error:
             raise InvalidFilter(f"{target} raised {what_was_raised(error, __file__)}.") from error
 
+    vars(pipeline)["__wrapped__"] = function  # which tells its package and its commit
     return pipeline

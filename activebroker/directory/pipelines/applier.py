@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -23,7 +24,7 @@ from activebroker.core.errors import (
     PayloadRefused,
     UnknownPlace,
 )
-from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT
+from activebroker.core.timeouts import BROKER_RETURN_TIMEOUT, ORDER_TIMEOUT
 from activebroker.directory.changes.partial_upgrades import steps_ahead
 from activebroker.directory.changes.repetition import await_repetition
 from activebroker.directory.changes.stopped_upgrades import StoppedUpgrades
@@ -84,7 +85,8 @@ from activebroker.protocol.requests import (
 )
 from activebroker.protocol.roles import FilterRole, SinkRole
 from activebroker.protocol.sources import AddSource, ChangeSource
-from activebroker.protocol.stage_spec import StageSpec
+from activebroker.protocol.stage_spec import Proof, StageSpec
+from activebroker.protocol.versions import DEFAULTS
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.upgrades.next_version import version_of
 
@@ -93,6 +95,7 @@ if TYPE_CHECKING:
     from activebroker.directory.changes.reconfiguration import Prepared
 
 log = logging.getLogger(__name__)
+MOST_TRIALS = 16  # places of one step; a step at its suppliers may have thousands
 
 
 @dataclass(slots=True)
@@ -149,6 +152,7 @@ class Applier:
         def is_portable(own: Reconfigure) -> bool:
             return not own.envelope.lineage.migration and any(
                 each.envelope.python != own.envelope.python
+                and not each.envelope.crosses_pythons  # its `text` does not cover its helpers
                 and version_of(each.envelope).is_same(version_of(own.envelope))
                 and not any(step.stopped or step.recovery.is_waiting for step in each.steps)
                 for each in self._derived([own.channel])
@@ -235,9 +239,12 @@ class Applier:
         )
         places = Places(context, new)
         running = self._derived(self.names(body))
+        stopped = self._stopped(body)
         hosts = Hosts(context, running, {step.name: places.of(step) for step in added})
         try:
-            yield Together([self._try(new, places, e) for e in added if e.name not in body.spliced])
+            yield Together(
+                [self._try(new, *each, body.patience) for each in self._trials(body, places, added)]
+            )
             removal = Removal(context, self.wiring, self.teardown, body, removed)
             yield from removal.prepare()
         except ActiveBrokerError as error:
@@ -284,6 +291,8 @@ class Applier:
             for channel in (each for each in self._derived([step.name]) if each not in removed):
                 channel.definition.shard = step.shard
                 context.recorder.declare(channel.name)
+        if stopped and last.has_worked:  # so that a rollback passes it over
+            revisions.store(context, replace(last, error=f"step {stopped!r} had stopped"))
         self._commit(new, removed)
         self._gather(new, places, cutover, removed)
         removal.commit()
@@ -360,6 +369,15 @@ class Applier:
         names.update(each.whole.name for each in (*readers, *graph.below(*readers)))
         return [each for each in removed if each.whole.name in names]
 
+    def _stopped(self, body: ApplyPipeline) -> str:
+        """Name a step that has stopped at an error, and now gets other code; empty if none."""
+        for own in body.upgrades:
+            for each in self._derived([own.channel]):
+                is_same = version_of(each.envelope).is_same(version_of(own.envelope))
+                if not is_same and any(e.stopped or e.recovery.is_halted for e in each.steps):
+                    return each.name
+        return ""
+
     def _check_disks(self) -> None:
         if self.context.records.failing:
             raise ApplyFailed("The data directories cannot be written.", cause=Cause.HELD_UP)
@@ -413,22 +431,42 @@ class Applier:
                 else:
                     check_absent(step, at, brokers(members), used)
 
-    def _try(self, new: Revision, places: Places, step: Step) -> Change[None]:
-        """Load a new filter, or the sink of a URL, at its place, without events."""
-        if step.gathers:
-            return
-        at = places.host() if step.at == READERS else places.of(step)
+    def _trials(
+        self, body: ApplyPipeline, places: Places, added: list[Step]
+    ) -> Iterator[tuple[Step, str]]:
+        """Yield each step that is to be tried, with a place of it. A step that joins or changes the
+        running ones is loaded beside them in any case, so it is tried only if it loads more."""
+        for step in (each for each in added if not each.gathers):
+            has_url = step.kind == "sink" and step.connector and step.connector.settings
+            loads_more = step.envelope is not None and step.envelope.loads_more
+            is_loaded = step.name in body.spliced and not loads_more
+            at = places.host() if step.at == READERS else places.of(step)
+            if (step.kind == "filter" or has_url) and at != SUPPLIER and not is_loaded:
+                others = places.present(step) if loads_more and step.kind == "filter" else ()
+                yield from ((step, each) for each in dict.fromkeys((at, *others)))
+        for own in (each for each in body.upgrades if each.envelope.loads_more):
+            for channel in self._derived([own.channel]):
+                if not version_of(channel.envelope).is_same(version_of(own.envelope)):
+                    stages = (stage for each in channel.steps for stage in each.stages.values())
+                    nodes = {e.node: None for e in stages if e.engine == "python"}
+                    step = Step(own.channel, "filter", (), channel.type, envelope=own.envelope)
+                    known = (each for each in nodes if each in self.context.members)
+                    yield from ((step, each) for each in islice(known, MOST_TRIALS))
+
+    def _try(self, new: Revision, step: Step, at: str, patience: float) -> Change[None]:
+        """Load a filter, or the sink of a URL, at a place, without events."""
         sink = step.connector if step.kind == "sink" else None
-        if not (step.kind == "filter" or (sink and sink.settings)) or at == SUPPLIER:
-            return
         node, id = new.owner if at in FIXED_PLACES else at, self.context.graph.new_id()
-        spec = StageSpec(id, step.name, "python", step.envelope, new.owner, proof="instance")
+        proof: Proof = "start" if self.context.protocol >= DEFAULTS else "instance"
+        spec = StageSpec(id, step.name, "python", step.envelope, new.owner, proof=proof)
         spec = replace(spec, input=replace(spec.input, shard=step.shard))
         if sink is not None:  # with another id, or its status would pass for the real one's
             role = SinkRole(replace(sink, id=f"trial{id}"), is_trial=True)
             spec = replace(spec, engine=Sink.engine, role=role)
         try:
-            yield [(node, Deploy(spec, unconnected=True))]
+            is_long = step.envelope is not None and step.envelope.loads_more
+            time = max(ORDER_TIMEOUT, 3 * patience * is_long)  # a model may take long
+            yield Until(partial(self.context.call, node, Deploy(spec, unconnected=True), time))
         except ActiveBrokerError as error:
             self.context.ask(node, Undeploy(id, discard=True))
             if sink is not None and isinstance(error, PayloadRefused):

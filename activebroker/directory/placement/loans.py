@@ -12,9 +12,9 @@ results are final once the device has committed them, so a revision that changes
 to wait until the devices have handed those steps back.
 
 A device hands a state back as data that runs no code. Consumers get the same results in either
-place, as far as their versions of Python agree: from 3.12 on, `sum` rounds floats differently, for
-example. A device that gets a step's code can choose the broker of that step, and make up its
-results for its own suppliers. So a token gets code only as `gets_code` allows.
+place: a device with another Python declines code whose results may differ, such as `sum` of floats
+(`filters/source/pythons.py`). A device that gets a step's code can choose the broker of that step,
+and make up its results for its own suppliers. So a token gets code only as `gets_code` allows.
 
 For each pane of a partial window, the device sends the first event and one row for each key. It
 also sends each event that is late, or whose value an aggregate may refuse, so the broker keeps the

@@ -24,8 +24,10 @@ from activebroker.directory.topology.graph import Graph
 from activebroker.directory.topology.parts import PlacedOutlet
 from activebroker.directory.topology.pools import Pool, pool_with
 from activebroker.protocol.copies import PROTOCOL, Stored
+from activebroker.protocol.files import time_for
 from activebroker.protocol.members import Invited, InvitedChanged
 from activebroker.protocol.messages import Body, CallBody
+from activebroker.protocol.orders import Deploy
 from activebroker.protocol.specs import Member
 from activebroker.protocol.timers import DirectoryTimer
 from activebroker.protocol.versions import OLDEST_PROTOCOL, PROTOCOL_VERSION
@@ -47,6 +49,7 @@ class Outside:
     now: Callable[[], float]
     read_blocks: Callable[[list[str], Callable[[object], None], dict[str, bytes]], None]
     write_blocks: Callable[[dict[str, bytes]], None]  # a record has to name each
+    lacks_block: Callable[[str], bool]
     era: int = 0  # higher than the numbers of all streams of earlier fabrics
 
 
@@ -194,6 +197,8 @@ class DirectoryContext:
             member = self.members[node]
             if patience == ORDER_TIMEOUT and (member.is_distant or member.spool):
                 patience = DISTANT_ORDER_TIMEOUT
+            if isinstance(body, Deploy) and body.stage.envelope is not None:
+                patience += time_for(body.stage.envelope.files)
             self.rosters.prepare(node, body)
             self.outside.call(node, body, patience, done)
         else:

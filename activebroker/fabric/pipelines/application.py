@@ -25,6 +25,7 @@ from activebroker.core.errors import (
     check_text,
     suggestion,
 )
+from activebroker.core.escaping import encodable
 from activebroker.core.timeouts import CHANGE_TIMEOUT, REQUEST_TIMEOUT
 from activebroker.fabric import connectors
 from activebroker.fabric.actor_place import with_actors
@@ -32,6 +33,7 @@ from activebroker.fabric.backfill import Home
 from activebroker.fabric.filter_handle import move_filter
 from activebroker.fabric.pipelines import automatic
 from activebroker.fabric.pipelines.adoption import Adoption
+from activebroker.fabric.pipelines.authorship import author, commit_of
 from activebroker.fabric.pipelines.changes import Changes, StepChange
 from activebroker.fabric.pipelines.comparison import Comparison
 from activebroker.fabric.pipelines.corrections import correct_sinks, stuck_sinks
@@ -49,6 +51,7 @@ from activebroker.fabric.pipelines.tables import limit_of
 from activebroker.fabric.requests.migration import migrate_ahead
 from activebroker.fabric.session.membership import Membership
 from activebroker.io.url import FILE
+from activebroker.pickling.origins import claim
 from activebroker.protocol.pipelines import BACK_TO, PipelineInfo, Revision, Step
 from activebroker.protocol.placement import ReadPlacement
 from activebroker.protocol.pools import AwaitPool
@@ -57,6 +60,7 @@ from activebroker.protocol.specs import of_shard
 from activebroker.shipping.upgrades.next_version import Migrate
 
 PHASES = 5  # of an apply, with the wait for its turn; each may take its timeout
+LONGEST_MESSAGE = 10_000
 
 
 def apply(
@@ -71,11 +75,13 @@ def apply(
     at: object = None,
     groups: int | None = None,
     migrate: Mapping[str, Migrate] | None = None,
+    message: str = "",
 ) -> Changes:
     if shadow is not None and not (isinstance(shadow, int | float) and 0 < shadow < math.inf):
         raise InvalidOption(f"shadow is in seconds, above 0, not {shadow!r}.")
     recorder = record(fabric, pipeline, name)
     recorder._set_place(at, groups)
+    recorder.recording.message = _checked(message)
     if migrate is not None:
         check_migrations(migrate, recorder.recording.steps)
         recorder.recording.migrations = migrate
@@ -144,7 +150,9 @@ def record(
     if not name or name == "<lambda>":
         raise InvalidArgument("This pipeline's function has no name: give name=.")
     check_text(name, "name")
+    claim(pipeline, is_ours_to_run=True)
     pipeline(recorder := cls(fabric, name, placeless))
+    recorder.recording.function = pipeline
     check_no_loops(recorder.recording.steps)
     return recorder
 
@@ -215,6 +223,8 @@ def carry_out(
     _check_drops(changes)
     with _inputs(fabric, recorder, info):
         request = _migrated_ahead(membership, request, timeout)
+        recording = recorder.recording
+        request = request and _signed(request, recording.message, commit_of(recording.function))
         _submit(membership, request, [*steps, *map(Recorded, table_steps)], changes, info)
     with _in_force(changes, "a step is not on Spark"):
         for each in steps:
@@ -298,8 +308,10 @@ def rollback(
     prune: bool,
     timeout: float | None,
     migrate: Mapping[str, Migrate] | None = None,
+    message: str = "",
 ) -> Changes:
     check_text(name, "name")
+    message = _checked(message)
     if not (history := _read(membership, name, patience := _patience(timeout)).history):
         known = [each.pipeline for each in _read(membership, "", patience).history]
         raise InvalidArgument(f"There is no pipeline {name!r}.{suggestion(name, known)}")
@@ -334,8 +346,20 @@ def rollback(
     if not dry_run:
         _check_drops(changes)
         request = _migrated_ahead(membership, request, timeout)
+        request = request and _signed(request, message, earlier.commit)
         _submit(membership, request, [*steps, *map(Recorded, table_steps)], changes, info)
     return changes
+
+
+def _checked(message: object) -> str:
+    if not isinstance(message, str) or len(message) > LONGEST_MESSAGE:
+        raise InvalidOption(f"message is a string of at most {LONGEST_MESSAGE:,} characters.")
+    return encodable(message)
+
+
+def _signed(request: ApplyPipeline, message: str, commit: str) -> ApplyPipeline:
+    about = {"author": encodable(author()), "commit": commit, "message": message}
+    return structs.replace(request, revision=structs.replace(request.revision, **about))
 
 
 def _previous(history: Sequence[Revision]) -> int:
@@ -352,8 +376,12 @@ def _previous(history: Sequence[Revision]) -> int:
 def revisions(membership: Membership) -> list[dict[str, Any]]:
     """See `Fabric.pipelines`."""
     fields = "pipeline", "number", "time", "summary", "finished", "error"
+    more = "author", "commit", "message"
     history = _read(membership, "", REQUEST_TIMEOUT).history
-    return [{name: getattr(each, name) for name in fields} for each in history]
+    return [
+        {name: getattr(each, name) for name in (*fields, *more)} | {"changes": [*each.changes]}
+        for each in history
+    ]
 
 
 def _read(

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Any, Literal
 
 from activebroker.core.errors import shortened
 from activebroker.core.escaping import visible
@@ -20,6 +20,9 @@ class StepChange:
 
     `predicates` are those before and after, each None if there is no filter. `drops` says what is
     lost by the change, if anything, and `needs_prune` that the call has not allowed this.
+
+    `parts` names the functions, constants, arguments, packages and files that differ in a changed
+    filter. It has values only for numbers and booleans whose names suggest no secret.
     """
 
     action: Action
@@ -29,10 +32,12 @@ class StepChange:
     predicates: tuple[str | None, str | None] = (None, None)
     drops: str = ""
     needs_prune: bool = False
+    parts: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         before, after = (each and shortened(each, 200) for each in self.predicates)
         lines = [f"{_SIGNS[self.action]} {self.kind} {self.name}: {self.detail or self.action}"]
+        lines += [f"    {each}" for each in self.parts]
         if after is not None and before != after and (before or after != "TRUE"):
             lines.append(f"    predicate: {f'{before}  ->  ' if before else ''}{after}")
         if self.drops:
@@ -204,6 +209,10 @@ class Changes:
         """How many steps have each kind of change."""
         counts = Counter[str](each.action for each in self.steps)
         return ", ".join(f"{counts[e]} {e}" for e in _SIGNS if e in counts) or "no changes"
+
+    def _repr_pretty_(self, printer: Any, _cycle: bool) -> None:
+        """Show the diff in a notebook."""
+        printer.text(str(self))
 
     def __str__(self) -> str:
         head = f"Pipeline {visible(self.pipeline)}, revision {self.revision}: {self.summary}."

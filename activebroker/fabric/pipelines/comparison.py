@@ -1,5 +1,6 @@
 """Compares a pipeline with the fabric, and makes the request that brings the fabric to it."""
 
+import dataclasses
 import json
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
@@ -46,10 +47,12 @@ from activebroker.protocol.versions import DEFAULTS
 from activebroker.shipping.analysis.predicates import analyse
 from activebroker.shipping.analysis.siblings import counting
 from activebroker.shipping.envelopes.lineage import Lineage
+from activebroker.shipping.envelopes.package_versions import changed
 from activebroker.shipping.envelopes.signed_envelope import Envelope, signed
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.shipping.packer import pack
 from activebroker.shipping.payload import Payload, unpack
+from activebroker.shipping.upgrades.differences import differences
 from activebroker.shipping.upgrades.key_changes import warn_of_other_keys
 from activebroker.shipping.upgrades.next_version import (
     Migrate,
@@ -57,9 +60,11 @@ from activebroker.shipping.upgrades.next_version import (
     branch_steps,
     has_code_of,
     pack_successor,
+    version_of,
 )
 from predicate_extract import Predicate
 
+MOST_KEPT = 100  # changes that a revision lists
 _STALE_ROWS = (
     ". It writes all present rows. Rows that an earlier sink has left in its target, and that the "
     "view no longer has, stay there: delete them"
@@ -141,6 +146,9 @@ class Comparison:
         steps, summary = tuple(self._steps), note + found.summary
         revision = Revision(last.pipeline, found.revision, steps, tuple(tables), summary)
         revision = replace(revision, place=self._place, auto=self._auto)
+        # Not the predicates, whose constants may be secrets.
+        lines = (dataclasses.replace(each, predicates=(None, None)) for each in changes[:MOST_KEPT])
+        revision = replace(revision, changes=tuple(map(str, lines)))
         return found, ApplyPipeline(
             replace(revision, token=secrets.token_hex(8), table_steps=tuple(table_steps)),
             self._membership.node,
@@ -384,8 +392,9 @@ class Comparison:
         if step.gathers or any((e.action, e.name) == (action, name) for e in self._changes):
             return
         needs_prune = bool(drops) and not (self._prune or is_allowed)
+        parts = differences(before, after, self._key) if before and after else ()
         self._changes.append(
-            StepChange(action, step.kind, name, detail, (old, new), drops, needs_prune)
+            StepChange(action, step.kind, name, detail, (old, new), drops, needs_prune, parts)
         )
 
     # --- code ---------------------------------------------------------------------------------
@@ -571,6 +580,9 @@ def _tables_of(step: Step | None) -> list[str]:
 def _is_same(running: Envelope, new: Envelope, key: bytes) -> bool:
     is_here = running.python == new.python or new.unites  # a union runs under any Python
     is_here &= running.lineage.modules == new.lineage.modules
+    is_here &= not version_of(new).succeeds_by_name(version_of(running))
+    if running.findings and new.findings:
+        is_here &= not changed(running.findings.versions, new.findings.versions)
     return is_here and has_code_of(running, new, key)
 
 

@@ -134,6 +134,8 @@ class Recording:
     place: Readers | None = None  # for the steps without one; None: that of the last revision
     auto: Auto | None = None  # if it was given; it then chooses among `place`
     migrations: Mapping[str, Migrate] = field(default_factory=dict)  # by the names of steps
+    function: object = None
+    message: str = ""
 
     def leave_out_feeds(self) -> list[str]:
         """Remove the sinks of dead letters, with their sources. Returns the names of the sinks."""

@@ -40,6 +40,7 @@ from activebroker.protocol.tables import ReadTable
 from activebroker.runners.parents import branch_prefix
 from activebroker.runners.results import RunResult
 from activebroker.runtime import Gap
+from activebroker.runtime.file_transfer import fetched
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.payload import unpack
 
@@ -270,10 +271,13 @@ class _Trial:
 
     def _load(self, step: Step, envelope: Envelope | None = None) -> list[LocalStage]:
         opening = partial(unpack, key=self._membership.signing_key)
+        envelopes = list(filter(None, (step.partial, envelope or step.envelope)))
         try:
+            files = (file for each in envelopes for file in each.files)
+            self._stack.callback(fetched(self._membership.runtime.requests, files).clear)
             return [
                 self._stack.enter_context(closing(LocalStage(step.name, each, opening)))
-                for each in filter(None, (step.partial, envelope or step.envelope))
+                for each in envelopes
             ]
         except PayloadRefused as error:
             raise _refusal(step, f"its code cannot be loaded here: {error}") from error

@@ -130,6 +130,7 @@ class Upgrades(Closeable):
         )
         grows = any(reads_more(*each) for each in readers)
         grows |= envelope.lineage.modules != running.lineage.modules  # it was stored without them
+        grows |= version_of(envelope).succeeds_by_name(version_of(running))
         if has_code_of(running, envelope, key):
             self._later, self._preceding = (), None
             if running.python == envelope.python and not info.dormant and not grows:

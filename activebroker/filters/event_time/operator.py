@@ -293,6 +293,10 @@ class Operator(FIFOFilter[Any]):
         """Return the lines that `explain` shows."""
         return ""
 
+    def _repr_pretty_(self, printer: Any, _cycle: bool) -> None:
+        """Show those lines in a notebook."""
+        printer.text(self.describe() or self.operator_name)
+
     # -- for all -----------------------------------------------------------------------------------
 
     def key_fields(self, parent: str) -> tuple[str, ...]:

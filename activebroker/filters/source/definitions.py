@@ -17,7 +17,8 @@ from collections.abc import Iterator, Mapping
 from types import CellType, CodeType, FunctionType
 from typing import Any
 
-from activebroker.filters.source.values import Reader, Writer
+from activebroker.filters.source.pythons import PYTHON
+from activebroker.filters.source.values import NotData, Reader, Writer
 
 _WRAPPERS = {each.__name__: each for each in (staticmethod, classmethod, property)}
 
@@ -77,6 +78,10 @@ class Definitions(Reader):
                 return module
             case "import", name:
                 return pkgutil.resolve_name(name)
+            case "python", version, what, tree:
+                if version != PYTHON:
+                    raise NotData(f"{what} of Python {version}, which may differ in {PYTHON}")
+                return self.value(tree)
             case "logger", name:
                 return logging.getLogger(name)
             case "pattern", pattern, flags:

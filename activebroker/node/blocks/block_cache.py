@@ -12,7 +12,7 @@ from itertools import islice
 from activebroker.node.context import NodeContext
 from activebroker.node.effects import DropBlocks, ReadBlock, SetTimer, StoreBlock
 from activebroker.node.inputs import BlockRead, BlockStored
-from activebroker.protocol.blocks import Block, FetchBlock
+from activebroker.protocol.blocks import Block, FetchBlock, HoldBlocks
 from activebroker.protocol.frame import Buffers
 
 AT_ONCE = 4  # blocks on their way from one peer
@@ -60,6 +60,16 @@ class Blocks:
         for name, data in blocks.items():
             self._coming[name], self._storing[name] = self._context.here, None
             self._context.effects.append(StoreBlock(name, data, packed))
+
+    def offer(self, blocks: Mapping[str, bytes]) -> None:
+        """Give the directory's node packed blocks that the directory itself holds."""
+        context = self._context
+        if context.here == context.directory:
+            self.put({name: data for name, data in blocks.items() if self.lacks(name)}, packed=True)
+            return
+        for name, data in blocks.items():
+            context.send(context.directory, Block(name), (data,))
+        context.send(context.directory, HoldBlocks(0, ()), ())  # ends the hold on unasked blocks
 
     def adopt(self, sizes: Mapping[str, int]) -> None:
         """Register the blocks that the driver has from a data directory, with their sizes."""

@@ -6,7 +6,6 @@ leaves the executor.
 """
 
 import logging
-import traceback
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -60,6 +59,7 @@ from activebroker.node.inputs import (
     StateViewed,
     WorkDone,
 )
+from activebroker.pickling.libraries import users_line
 from activebroker.protocol.migrations import MigrationProgress
 from activebroker.protocol.roles import (
     LogRole,
@@ -87,7 +87,6 @@ if TYPE_CHECKING:
     from activebroker.runners.keyed.runner import KeyedRunner
 
 log = logging.getLogger(__name__)
-_PACKAGE = __file__.rpartition("node")[0]
 
 MakeRunner = Callable[[Payload, Envelope, StageSpec], Runner | LogWriter | SinkWriter]
 Unpack = Callable[[Envelope], Payload]
@@ -246,7 +245,8 @@ class Executor:
             return self._unpack(envelope)
         if not self._stands_in:
             with suppress(Exception):
-                return self._unpack(envelope)
+                (payload := self._unpack(envelope)).make()  # what it reads may be gone
+                return payload
         self._stands_in = True
         return self._unpack(self.spec.successor)
 
@@ -472,7 +472,7 @@ class Executor:
             notes = "".join(
                 f". {each}".removesuffix(".") for each in getattr(error, "__notes__", ())
             )
-            return f"its state cannot be migrated: {error_line(error)}{_place_of(error)}{notes}"
+            return f"its state cannot be migrated: {error_line(error)}{users_line(error)}{notes}"
         return None
 
     def _donate(self, runner: Runner, work: ChangeFilter) -> StageChanged:
@@ -727,14 +727,6 @@ def _note_unwanted(runner: Runner, before: Envelope | None, work: ChangeFilter) 
 
 def _number(envelope: Envelope | None) -> int:
     return 0 if envelope is None else envelope.lineage.number
-
-
-def _place_of(error: BaseException) -> str:
-    """Where the user's code has raised an error, if it has."""
-    frames = traceback.extract_tb(error.__traceback__)
-    if not frames or frames[-1].filename.startswith(_PACKAGE):
-        return ""
-    return f" (in {frames[-1].name}, line {frames[-1].lineno} of {frames[-1].filename})"
 
 
 def _opened(log: LogWriter, spec: StageSpec) -> LogState:

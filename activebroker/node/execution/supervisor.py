@@ -162,7 +162,8 @@ class Supervisor:
     def loads_at_once(self) -> bool:
         """Whether `load` only checks the signature of a small envelope."""
         envelope = self._envelope
-        return envelope.exact and self._is_data(envelope) and len(envelope.body) <= SMALL
+        is_small = len(envelope.body) <= SMALL and not envelope.files
+        return envelope.exact and self._is_data(envelope) and is_small
 
     def load(self) -> StageLoaded:
         try:

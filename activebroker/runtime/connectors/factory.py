@@ -2,7 +2,6 @@
 
 import hashlib
 import secrets
-import sys
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -16,10 +15,12 @@ from activebroker.io import Connector, Url
 from activebroker.io.schemes import url_class
 from activebroker.io.sink import DivisibleSink
 from activebroker.io.url import HUB, recast
+from activebroker.pickling import sources
 from activebroker.pickling.pickler import dump_code, loads
+from activebroker.pickling.sources import dotted
 from activebroker.protocol.specs import ConnectorSpec
 
-PYTHON = "{}.{}".format(*sys.version_info)
+PYTHON = dotted(sources.PYTHON)
 # The instances that programs have given for their own processes: by signing key, node and name.
 OWN: dict[tuple[bytes, str, str], Any] = {}
 # By signing key: whether a stored sink of this name has to wait for its program to add it again.
@@ -36,10 +37,12 @@ def describe(
     try:
         if url and (functions := {k: v for k, v in url.options.items() if callable(v)}):
             shipped = shipped[0], functions
-            digest = hashlib.sha256(dump_code(functions)).hexdigest()  # another one is an update
+            digest = hashlib.sha256(
+                dump_code(functions, has_files=False)
+            ).hexdigest()  # another one is an update
             url = replace(url, options={**url.options, **dict.fromkeys(functions, digest)})
         settings = b"" if url is None else msgspec.json.encode(recast(url, Url))
-        code = b"" if shipped == (None, None) else dump_code(shipped)
+        code = b"" if shipped == (None, None) else dump_code(shipped, has_files=False)
     except Exception as error:  # noqa: BLE001 - whatever pickling raises
         what = "is not plain data, or cannot be pickled"
         text = connector.url.scrubbed(f"An option or class of {name!r} {what}: {error_line(error)}")
@@ -53,10 +56,10 @@ def unpack(spec: ConnectorSpec, group: str) -> tuple[type | None, Any]:
     """The class of its events if that was shipped; and its instance, its URL, or None if its
     program has the instance. Raises ConnectorFailed, InvalidOption."""
     cls = instance = None
-    if spec.code and spec.python != PYTHON:
+    if spec.python != PYTHON and not sources.crosses_pythons(spec.code, spec.python):
         raise ConnectorFailed(
             f"The classes of {spec.name!r} were packed by Python {spec.python}, and its broker "
-            f"runs {PYTHON}. Add it again with that version, or open its channel without a class."
+            f"runs {PYTHON}. It was stored without its source: add it again with this release."
         )
     if spec.code:
         try:

@@ -12,6 +12,7 @@ from activebroker.core.errors import ActiveBrokerError, InvalidFilter, ProtocolE
 from activebroker.events import TypeRegistry
 from activebroker.node.effects import GiveHelp
 from activebroker.node.inputs import HelpGiven, Input
+from activebroker.pickling.file_cache import FetchFiles
 from activebroker.protocol.portions import Batches, BeginHelp, EndHelp, PortionRun, RunPortion, fits
 from activebroker.runtime.threads.pool import POOL
 from activebroker.shipping.payload import load
@@ -32,7 +33,9 @@ class PortionHelper:
         key: bytes,
         registry: TypeRegistry,
         post: Callable[[Input], None],
+        fetch: FetchFiles = lambda _: (),
     ) -> None:
+        self._fetch = fetch
         self._crew = crew
         self._key = key
         self._registry = registry
@@ -54,7 +57,9 @@ class PortionHelper:
         elif found is not None and found.busy:
             self._refuse(asked, "It is still at work on an earlier call.")
         else:
-            found = self._filters[place] = found or _Filter(self._key, self._registry, self._post)
+            found = self._filters[place] = found or _Filter(
+                self._key, self._registry, self._post, self._fetch
+            )
             found.queue(asked, body)
 
     def lost(self, peer: str) -> None:
@@ -74,7 +79,10 @@ class PortionHelper:
 
 
 class _Filter:
-    def __init__(self, key: bytes, registry: TypeRegistry, post: Callable[[Input], None]) -> None:
+    def __init__(
+        self, key: bytes, registry: TypeRegistry, post: Callable[[Input], None], fetch: FetchFiles
+    ) -> None:
+        self._fetch, self._files = fetch, fetch(())
         self.strand = POOL.strand()
         self.busy = False
         self._key = key
@@ -99,7 +107,7 @@ class _Filter:
 
         match body:
             case BeginHelp(_, channel, envelope):
-                self._runner = None
+                self._runner, self._files = None, self._fetch(envelope.files)
                 runner = divisible(load(envelope, self._key, self._registry), envelope, channel)
                 if runner is None:
                     raise InvalidFilter(f"The work of {envelope.name} cannot be divided.")

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
-from activebroker.core.errors import TEXT, ActiveBrokerError
+from activebroker.core.errors import TEXT, ActiveBrokerError, error_line
 from activebroker.core.pandas_import import warm_up
 from activebroker.core.timeouts import WORKER_CLOSE_TIMEOUT
 from activebroker.events import JSON, TypeRegistry
 from activebroker.filters.needs import Needs
 from activebroker.node.dataplane.group_runs import gathered_part
-from activebroker.node.effects import ReadAhead, RestoreStage, RunStage
+from activebroker.node.effects import ChangeFilter, MigrateKeys, ReadAhead, RestoreStage, RunStage
 from activebroker.node.execution.block_store import StageBlocks, StoreWork
 from activebroker.node.execution.checkpoint_files import CheckpointFiles
 from activebroker.node.execution.executor import Answer, Executor, MakeRunner, Work
@@ -30,12 +30,14 @@ from activebroker.node.execution.table_guard import CarryOut, guarded
 from activebroker.node.inputs import (
     Input,
     KeysMigrated,
+    StageChanged,
     StageLoaded,
     StateRead,
     StateSnapshotted,
     WorkDone,
 )
 from activebroker.node.stage.stage import ChainLink
+from activebroker.pickling.file_cache import FetchFiles
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.requests import VersionsDiffer
 from activebroker.protocol.roles import (
@@ -75,7 +77,8 @@ SPENT = (
 class StageThreads:
     """The filters of one node's stages. `post` puts an input into the node's queue; `name` is the
     node's. The key groups and shards of an actor share one thread. With a record of
-    `crashes`, a filter that may have killed the process before does not run in a thread."""
+    `crashes`, a filter that may have killed the process before does not run in a thread. `fetch`
+    gets the files of filters."""
 
     def __init__(
         self,
@@ -87,7 +90,9 @@ class StageThreads:
         limits: Policy = IN_THREADS,
         is_actor: bool = False,
         crashes: CrashRecord | None = None,
+        fetch: FetchFiles = lambda _: (),
     ) -> None:
+        self._fetch = fetch
         self._crashes = crashes
         self._suspects: dict[int, bytes] = {}  # their marks, by stage
         self._actor = ActorQueue() if is_actor else None
@@ -161,9 +166,30 @@ class StageThreads:
             self._post(executor.load())  # which takes less than to wake a thread
         else:
             worker.do(warm_up)
-            worker.do(lambda: self._post(marked(executor.load)))
+            worker.do(lambda: self._post(self._lacks_files(worker) or marked(executor.load)))
         if isinstance(spec.role, SinkRole):
             worker.do(lambda: _prepare(executor))
+
+    def _lacks_files(
+        self, worker: _StageStrand, coming: Envelope | None = None
+    ) -> StageLoaded | None:
+        """Get the files of a stage's filter and of a `coming` one, and keep only these. Returns the
+        answer for the node if that fails."""
+        spec = worker.executor.spec
+        files = [file for e in (spec.envelope, spec.successor, coming) if e for file in e.files]
+        try:
+            worker.files = self._fetch(files)
+        except Exception as error:  # noqa: BLE001 - the node waits for an answer
+            return StageLoaded(spec.id, f"Its files cannot be brought here: {error_line(error)}")
+        return None
+
+    def _change(self, worker: _StageStrand, work: ChangeFilter | MigrateKeys) -> None:
+        """Carry out work with new code that has files. A migration ahead does without them."""
+        failed = self._lacks_files(worker, work.envelope)
+        if failed is not None and isinstance(work, ChangeFilter):
+            self._post(StageChanged(work.target or work.stage, {}, failed.error))
+        else:
+            worker.carry_out(work)
 
     def _seat_for_suspect(self, spec: StageSpec, mark: bytes, deaths: Deaths) -> StageProxy:
         from activebroker.workers.stage_proxy import StageProxy
@@ -231,6 +257,9 @@ class StageThreads:
         if isinstance(work, RunStage) and gathered_part(spec) is not None:
             self._runs[work.stage] = _Run(worker.strand, worker, work)
             return
+        if isinstance(work, ChangeFilter | MigrateKeys) and work.envelope and work.envelope.files:
+            worker.do(partial(self._change, worker, work), work)
+            return
         # The node drops the blocks of a stage that it removes, even if this work still waits.
         if names := blocks_of(work.state) if isinstance(work, RestoreStage) else ():
             self._store.hold(names, ())
@@ -269,6 +298,8 @@ class StageThreads:
     def _read_ahead(self, work: ReadAhead) -> Sequence[Input]:
         """In the worker that the filter will get. A move does not depend on this."""
         spec = StageSpec(0, work.channel, "python", work.envelope, "")
+        with suppress(Exception):  # the move will meet it, and tell
+            self._fetch(work.envelope.files if work.envelope else ())
         seat = self._ahead.get(work.channel)
         if seat is None and (work.envelope is None or not self._is_contained(spec)):
             return self._store.read_ahead(work, self._unpack)
@@ -378,6 +409,7 @@ class _StageStrand:
             actor.stages.add(executor.spec.id)
         self._post = post
         self.ahead = ChainResults()
+        self.files: Sequence[object] = ()  # the copies that its filter reads
         self.at_work = threading.Lock()  # a chain runs the executor in another stage's thread
         self._cpu_seconds = 0.0  # that were not reported yet
 

@@ -8,6 +8,7 @@ import builtins
 import dis
 import gc
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -17,8 +18,8 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, Modul
 from typing import Any, NamedTuple
 
 from activebroker.filters.declarations import declared
-from activebroker.pickling.imports import nested
 from activebroker.pickling.libraries import is_library
+from activebroker.pickling.sources import nested
 from activebroker.pickling.stable_names import is_ours
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.state.mutations import uses_in, uses_of_self
@@ -181,14 +182,16 @@ def _parts(value: Any) -> list[object]:
         return [value.func, *value.args, *value.keywords.values()]
     if isinstance(value, (*_MAPPINGS, list, tuple)):
         items: Any = value.values() if isinstance(value, _MAPPINGS) else value
-        factory = getattr(value, "default_factory", None)
+        factory = value.default_factory if isinstance(value, defaultdict) else None
         return [factory, *islice(items, MOST_ITEMS)]
     if type(value).__name__ == "Field":  # of a dataclass
         return [getattr(value, "default_factory", None)]
     if is_ours(module := type(value).__module__):  # not a table, which leads to its fabric
         is_step = module.startswith(_STEPS) or hasattr(value, "__not_state__")
         return [type(value), *gc.get_referents(value)] if is_step else []
-    if isinstance(value, ModuleType) or (is_library(module) and not hasattr(value, "enqueue")):
+    if isinstance(value, ModuleType) or (
+        is_library(module) and not hasattr(type(value), "enqueue")
+    ):
         return [getattr(value, "__dict__", {}).get(name) for name in ("__wrapped__", "func")]
     return [type(value), *getattr(value, "__dict__", {}).values()]
 

@@ -16,9 +16,10 @@ from typing import Any, NamedTuple, cast
 
 from activebroker.core.errors import FilterNotPicklable
 from activebroker.filters.statedict import StateDict
-from activebroker.pickling.imports import Imports, compiled, nested
+from activebroker.pickling.imports import Imports, compiled
 from activebroker.pickling.libraries import is_library
 from activebroker.pickling.pickler import is_users_class, shipped_in
+from activebroker.pickling.sources import nested
 from activebroker.pickling.stable_names import is_ours
 from activebroker.state.format import dumps, loads
 from activebroker.state.mutations import CLASS, WRITERS, Use, changes_itself, uses_in, uses_of_self

@@ -45,9 +45,12 @@ class Findings(Struct, frozen=True, array_like=True, gc=False):
     copied: CopiedFields | None = None  # by a filter that is declared pure
     is_of_view: bool = False  # it is a step of a view: see `activebroker.views`
     key_reads: tuple[str, ...] | None = None  # see `analysis/key_reads.py`
+    own_versions: Versions = ()  # of the user's installed distributions, which travel with it
+    by_name: str = ""  # its identity if those were not shipped, as release 0.5 has stored it
+    has_on_start: bool = False
 
 
-def findings_of(found: Extraction, why_python: str, versions: Versions = ()) -> Findings:
+def findings_of(found: Extraction, why_python: str) -> Findings:
     reasons = found.reasons[:MOST_OBSTACLES]
     return Findings(
         encodable(PurePath(found.filename or "").name),
@@ -55,5 +58,4 @@ def findings_of(found: Extraction, why_python: str, versions: Versions = ()) -> 
         found.lines,
         tuple(Obstacle(e.line, *map(encodable, (e.code, e.message, e.hint))) for e in reasons),
         why_python=encodable(why_python),
-        versions=versions,
     )

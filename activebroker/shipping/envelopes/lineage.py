@@ -35,6 +35,11 @@ class Version(Struct, frozen=True, omit_defaults=True):
     # A window's `late`, which no digest has: "default" if it is not given, and empty if the window
     # was stored without that option. None in `Lineage.earlier`, which earlier releases verify.
     late: str | None = None
+    by_name: str = ""  # see `Findings`; empty in `Lineage.earlier`
+
+    def succeeds_by_name(self, other: Version) -> bool:
+        """Whether `other` is this filter without its package, which ran as it was installed."""
+        return bool(self.by_name) and self.by_name in (other.identity, other.former)
 
     def is_same(self, other: Version) -> bool:
         if changes_rule(self.late, other.late):
@@ -43,7 +48,8 @@ class Version(Struct, frozen=True, omit_defaults=True):
             return False
         if self.python == other.python:
             own = {self.identity, self.former, self.portable} - {""}
-            return not own.isdisjoint((other.identity, other.former, other.portable))
+            is_older = self.succeeds_by_name(other) or other.succeeds_by_name(self)
+            return is_older or not own.isdisjoint((other.identity, other.former, other.portable))
         return bool(self.text) and self.text == other.text
 
 

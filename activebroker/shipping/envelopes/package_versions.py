@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from functools import cache
 
-from activebroker.pickling.origins import EVERYWHERE
+from activebroker.pickling.origins import EVERYWHERE, claimed
 
 Versions = tuple[tuple[str, str], ...]  # distributions by name
 MOST_VERSIONS = 50
@@ -12,10 +12,23 @@ _UNRECORDED = {*EVERYWHERE, "msgspec", "__main__"}  # every pickle may refer to 
 
 
 def versions_of(modules: Iterable[str]) -> Versions:
-    """Return the names and versions of the installed distributions that have these modules."""
-    tops = {each.partition(".")[0] for each in modules} - _UNRECORDED - sys.stdlib_module_names
+    """Return the names and versions of the installed distributions that have these modules, and
+    that are not shipped."""
+    tops = {each.partition(".")[0] for each in modules if not claimed(each)}
+    tops -= _UNRECORDED | sys.stdlib_module_names
     names = sorted({name for top in tops for name in _distributions(top)})
     return tuple((name, version) for name in names[:MOST_VERSIONS] if (version := _version(name)))
+
+
+def own_versions_of(modules: Iterable[str]) -> Versions:
+    """As `versions_of`, for the distributions that are shipped."""
+    return tuple(sorted(set(filter(None, map(claimed, modules)))))
+
+
+def changed(before: Versions, after: Versions) -> list[str]:
+    """Describe the distributions that have another version `after`."""
+    old = dict(before)
+    return [f"{name}: {old[name]} -> {new}" for name, new in after if old.get(name, new) != new]
 
 
 def differences(versions: Versions) -> str:

@@ -13,7 +13,6 @@ know them still verifies the envelope.
 
 import hashlib
 import hmac
-import sys
 from functools import cache, lru_cache
 from typing import Any, Literal
 
@@ -34,6 +33,9 @@ from activebroker.filters.event_time.output_watermark import UNCHANGED, UNKNOWN,
 from activebroker.filters.event_time.progress import Tracking
 from activebroker.filters.needs import Needs
 from activebroker.filters.tables.reference import TableRef, TableSpec
+from activebroker.pickling.file_cache import Content
+from activebroker.pickling.imports import files_after
+from activebroker.pickling.sources import PYTHON, crosses_pythons, dotted
 from activebroker.shipping.envelopes.findings import Findings
 from activebroker.shipping.envelopes.lineage import Chosen, Lineage
 from activebroker.shipping.envelopes.outputs import PackedOutput
@@ -41,7 +43,6 @@ from predicate_extract.algebra.projection import Projection
 
 PAYLOAD_VERSION = 10  # has shipped modules
 OLDEST_VERSION = 8  # that is read: the first one that data directories have
-PYTHON_VERSION = (sys.version_info.major, sys.version_info.minor)
 _OF_MEMBER = b"activebroker member\0"  # begins a member's signing key; then its name and a NUL
 FAN_OUT = "fan-out"  # the name of `pass_through`
 
@@ -54,7 +55,7 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     version: int = OLDEST_VERSION  # see `signed`
-    python: tuple[int, int] = PYTHON_VERSION
+    python: tuple[int, int] = PYTHON
     name: str
     source: str | None
     code_hash: str
@@ -104,6 +105,22 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True):
         # Thousands of filters may have these in common.
         for name in ("source", "input", "output", "findings"):
             msgspec.structs.force_setattr(self, name, _interned(getattr(self, name)))
+
+    @property
+    def crosses_pythons(self) -> bool:
+        """Whether another version of Python may load the filter."""
+        return crosses_pythons(self.body, dotted(self.python))
+
+    @property
+    def files(self) -> tuple[Content, ...]:
+        """The files that a place needs before it loads the filter."""
+        return *files_after(self.body), *files_after(self.lineage.migration)
+
+    @property
+    def loads_more(self) -> bool:
+        """Whether starting the filter takes more than its pickle and its constructor."""
+        starts = self.findings is not None and self.findings.has_on_start
+        return bool(starts or self.batches or self.calls or self.files)
 
     @property
     def on_columns(self) -> bool:

@@ -73,13 +73,17 @@ def version_of(envelope: Envelope) -> Version:
         lineage.modules,
         lineage.portable,
         envelope.late,
+        envelope.findings.by_name if envelope.findings else "",
     )
 
 
 def history(envelope: Envelope) -> tuple[Version, ...]:
     """Return a filter's versions up to this one, for the next version's `Lineage.earlier`. Beyond
     `MAX_FILTER_VERSIONS`, the second oldest is dropped."""
-    versions = (*envelope.lineage.earlier, structs.replace(version_of(envelope), late=None))
+    versions = (
+        *envelope.lineage.earlier,
+        structs.replace(version_of(envelope), late=None, by_name=""),
+    )
     return versions if len(versions) <= MAX_FILTER_VERSIONS else versions[:1] + versions[2:]
 
 

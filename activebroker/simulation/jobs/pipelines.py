@@ -31,7 +31,7 @@ PIPELINE, INSERTED = "job", "inserted"
 
 
 def with_applies(scenario: Scenario, features: Collection[Feature]) -> Scenario:
-    """Add applies and reads of states, with a random stream of their own."""
+    """Add applies, reads of states and files, with a random stream of their own."""
     if Feature.PIPELINE not in features:
         return scenario
     rng, steps = random.Random(f"applies {scenario.seed}"), list(scenario.steps)
@@ -48,6 +48,13 @@ def with_applies(scenario: Scenario, features: Collection[Feature]) -> Scenario:
             [*(e.at for e in steps), *(e.at for e in scenario.faults)]
         ) + turn * rng.uniform(0, 3)
         steps.append(Step(at, "read state", 0, rng.randrange(64), rng.randrange(3)))
+    for _ in range(rng.choice((1, 2))):
+        at = max(
+            0.0, rng.choice([0.0, *(e.at for e in scenario.faults)]) - turn * rng.uniform(0, 2)
+        )
+        steps.append(
+            Step(at, "store file", 0, rng.randrange(64), rng.randrange(3), rng.randrange(64))
+        )
     return with_fields(scenario, steps=tuple(sorted(steps, key=lambda step: step.at)))
 
 

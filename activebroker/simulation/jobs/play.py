@@ -28,6 +28,7 @@ from activebroker.simulation.jobs.automatic import LONGEST_RUSH, frequent_looks
 from activebroker.simulation.jobs.chain import Chain
 from activebroker.simulation.jobs.checker import Checker
 from activebroker.simulation.jobs.clones import Clones
+from activebroker.simulation.jobs.files import store_file
 from activebroker.simulation.jobs.pipelines import Applies
 from activebroker.simulation.jobs.programs import LOOK, OWNER, Programs, Script, is_ready
 from activebroker.simulation.jobs.publishers import PRESENT, Publishers, hosts_by_supplier
@@ -248,6 +249,7 @@ class Play:
             "reconfigure": chain.change,
             "apply": self._applies.apply,
             "read state": self._applies.read_state,
+            "store file": partial(store_file, self._programs),
             "replay": chain.replay,
             "subscribe": readers.subscribe,
             "switch": readers.switch,

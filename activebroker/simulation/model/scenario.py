@@ -47,6 +47,7 @@ Do = Literal[
     "reconfigure",
     "apply",
     "read state",
+    "store file",
     "upgrade",
     "close supplier",
     "close derived",

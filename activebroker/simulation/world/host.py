@@ -20,6 +20,7 @@ from activebroker.node.inputs import (
     BacklogTaken,
     BatchConsumed,
     BatchPublished,
+    BlocksAsked,
     FellBehind,
     FrameArrived,
     InletOpened,
@@ -297,6 +298,9 @@ class Host:
         return self._ask(
             lambda id: RequestMade(id, body, USER_REQUEST_TIMEOUT), Answered(on_result, on_error)
         )
+
+    def read_blocks(self, names: tuple[str, ...]) -> Answered:
+        return self._ask(lambda id: BlocksAsked(id, names), Answered(lambda _: None, lambda: None))
 
     def sync(
         self,

@@ -1,4 +1,4 @@
-"""What a filter on a DataFrame shares with its driver: tables, broadcasts and accumulators."""
+"""What a DataFrame's filter shares with its driver: tables, files, broadcasts and accumulators."""
 
 import sys
 from collections.abc import Callable, Hashable, Iterator
@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from activebroker.filters.tables.binding import TableLookups
 from activebroker.filters.tables.store import Pin
 from activebroker.filters.tables.table import present_pins
+from activebroker.pickling.file_cache import Content
 from activebroker.shipping.envelopes.signed_envelope import Envelope
+from activebroker.spark_engine.jobs.files import add_files, copy_in_task
 from activebroker.spark_engine.jvm.gateway import is_remote
 
 if TYPE_CHECKING:
@@ -22,20 +24,27 @@ class Shipped(NamedTuple):
 
     pins: Any  # by table, or a broadcast of them
     broadcasts: tuple[Any, ...]
+    files: tuple[Content, ...] = ()
 
 
 def broadcast_tables(code: object, envelope: Envelope, session: SparkSession | None) -> Any:
     """For `with_tables`. Call it after `pack`, and before Spark pickles another function."""
-    return shipped(present_pins(code) if envelope.tables else {}, session)
+    return shipped(present_pins(code) if envelope.tables else {}, session, envelope.files)
 
 
-def shipped(pins: dict[str, Pin], session: SparkSession | None) -> Shipped | None:
+def shipped(
+    pins: dict[str, Pin], session: SparkSession | None, files: tuple[Content, ...] = ()
+) -> Shipped | None:
     """Without a SparkContext, the rows travel with the function."""
+    if session is not None:
+        add_files(session, files)
     if session is None or is_remote(session):
-        return Shipped(pins, ()) if pins else None
+        return Shipped(pins, (), files) if pins or files else None
     context = session.sparkContext
     found = tuple(context._pickled_broadcast_vars)
-    return Shipped(pins and context.broadcast(pins), found) if pins or found else None
+    return (
+        Shipped(pins and context.broadcast(pins), found, files) if pins or found or files else None
+    )
 
 
 @contextmanager
@@ -61,6 +70,8 @@ def with_tables[T](tables: Any, run: Callable[..., Iterator[T]]) -> Callable[...
 
 
 def _bound[T](tables: Shipped, run: Callable[..., Iterator[T]], *args: Any) -> Iterator[T]:
+    for file in tables.files:
+        copy_in_task(file)
     lookups = TableLookups()
     lookups.advance(tables.pins if isinstance(tables.pins, dict) else tables.pins.value)
     results = lookups.during(run, *args)

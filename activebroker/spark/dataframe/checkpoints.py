@@ -27,7 +27,8 @@ from activebroker.events import Event, Precision, Shape, Zone
 from activebroker.filters import FIFOFilter, KeyedFilter
 from activebroker.filters.statedict import StateDict
 from activebroker.pickling import decorators
-from activebroker.shipping.envelopes.signed_envelope import PYTHON_VERSION
+from activebroker.pickling.sources import PYTHON
+from activebroker.state.format import MAGIC, OWN
 
 FORMAT = 3
 Snapshots = dict[str, bytes]  # by stream
@@ -63,7 +64,7 @@ def state_of(snapshot: Callable[[], Snapshots], counts: dict[str, int], layout: 
     numbers = vars(copyreg)["_extension_registry"]
     numbers.update({name: number for number, name in _NAMES.items()})
     try:
-        return msgspec.msgpack.encode(_Stored(FORMAT, PYTHON_VERSION, snapshot(), counts, layout))
+        return msgspec.msgpack.encode(_Stored(FORMAT, PYTHON, snapshot(), counts, layout))
     finally:
         for name in _NAMES.values():
             del numbers[name]
@@ -101,18 +102,28 @@ def read_state(state: bytes, filter: str, layout: str = "") -> tuple[Snapshots, 
             f"default). Change that back, {_NEW}.",
             cause="other-layout",
         )
-    if stored.python != PYTHON_VERSION:
-        codes = (code for each in stored.snapshots.values() for code in _bytecodes(each))
+    if stored.python != PYTHON:
+        codes = (
+            code
+            for each in stored.snapshots.values()
+            if not _has_heads(each)
+            for code in _bytecodes(each)
+        )
         if any(stored.python is not None or not _fits(code) for code in codes):
             other = "another Python" if stored.python is None else _named(stored.python)
             raise PayloadRefused(
                 f"{what} holds functions or classes that were compiled by {other}, and this is "
-                f"{_named(PYTHON_VERSION)}. Run the query with the Python that wrote it, {_NEW}.",
+                f"{_named(PYTHON)}. Run the query with the Python that wrote it, {_NEW}.",
                 cause="other-python",
             )
     # For good: a filter's own snapshot is unpickled only when its key is needed.
     vars(copyreg)["_inverted_registry"].update(_NAMES)
     return stored.snapshots, stored.counts
+
+
+def _has_heads(snapshot: bytes) -> bool:
+    """Whether a snapshot names the Python of its code itself, which is checked when it is read."""
+    return snapshot.startswith((MAGIC, OWN))
 
 
 def _named(python: tuple[int, int]) -> str:

@@ -134,8 +134,9 @@ class Reporter:
             where = f"on row {first.seq}" if first.seq >= 0 else "in a hook"
             row = first.content and f": {first.content}"
             text = f"{shortened(first.error, 500)}, {where} of {whose}{row}\n{first.traceback}"
-            if not self._task.skip:
-                raise alone(FilterStopped(f"Filter {first.filter} raised {text}{SKIP}"))
+            if result.stopped or not self._task.skip:
+                remedy = SKIP * (not self._task.skip)
+                raise alone(FilterStopped(f"Filter {first.filter} raised {text}{remedy}"))
             self._task.lose(len(result.failures), text)
         if result.late:
             first = result.late_samples[0]

@@ -20,6 +20,7 @@ from activebroker.runners.results import Failure, RunResult
 from activebroker.runners.runner import SHARED, FilterRunner
 from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.payload import Payload, unpack
+from activebroker.spark_engine.jobs.files import copy_in_task
 from activebroker.spark_engine.jobs.rows import Layout
 
 
@@ -168,6 +169,8 @@ def reason(error: Exception) -> str:
 
 @lru_cache(maxsize=64)
 def _load(envelope: Envelope, key: bytes) -> tuple[Payload, TypeRegistry]:
+    for file in envelope.files:
+        copy_in_task(file)
     payload = unpack(envelope, key)
     registry = TypeRegistry()
     registry.register(payload.input)

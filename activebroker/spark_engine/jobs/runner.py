@@ -32,6 +32,7 @@ from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.partitioning import remembers
 from activebroker.shipping.payload import Payload
 from activebroker.spark_engine.jobs.executors import check
+from activebroker.spark_engine.jobs.files import add_files
 from activebroker.spark_engine.jobs.job import (
     RESULT,
     Forwarded,
@@ -263,6 +264,7 @@ class SparkRunner:
             (index, task_of[self._stream(batch)], batch)
             for index, batch in zip(indices, batches, strict=True)
         )
+        add_files(spark, self._envelope.files)
         frame = spark.createDataFrame(table, _struct(layout.schema))
         if self._column is not None and not layout.has_twins:
             frame = frame.filter(self._column)

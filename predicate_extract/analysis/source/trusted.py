@@ -9,7 +9,7 @@ reconstructed from the bytecode; it shows the function, and nothing of what is a
 import ast
 import linecache
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from types import CodeType, FunctionType
@@ -85,14 +85,19 @@ class SourceFile:
 
     def node_of(self, code: CodeType) -> FunctionNode | None:
         """The function that `code` was compiled from, or None if several could be it."""
-        nodes = [
-            n for n in self._functions.get(code.co_firstlineno, ()) if _name(n) == code.co_name
-        ]
-        if code.co_name == "<lambda>" and len(nodes) > 1:
-            # Only the right one's body spans exactly what one instruction (the return) spans.
-            spans = set(code.co_positions())
-            nodes = [n for n in nodes if isinstance(n, ast.Lambda) and _span(n.body) in spans]
-        return nodes[0] if len(nodes) == 1 else None
+        return node_among(self._functions.get(code.co_firstlineno, ()), code)
+
+
+def node_among(functions: Iterable[FunctionNode], code: CodeType) -> FunctionNode | None:
+    """The one of these functions that `code` was compiled from, or None if several could be it."""
+    nodes = [
+        n for n in functions if (_name(n), _first_line(n)) == (code.co_name, code.co_firstlineno)
+    ]
+    if code.co_name == "<lambda>" and len(nodes) > 1:
+        # Only the right one's body spans exactly what one instruction (the return) spans.
+        spans = set(code.co_positions())
+        nodes = [n for n in nodes if isinstance(n, ast.Lambda) and _span(n.body) in spans]
+    return nodes[0] if len(nodes) == 1 else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,10 +45,10 @@ def test_each_format_is_stored():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FILTERS)
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_stored_state_continues_with_new_code_unless_it_has_bytecode(path, name):
+def test_a_stored_state_continues_with_new_code_unless_it_unpickles_bytecode_itself(path, name):
     stored, python = read(path)[name], path.stem.rpartition("python")[2]
     verify(stored.envelope, KEY)
-    if "code" not in name or python == PYTHON:
+    if name != "own code" or python == PYTHON:
         assert Stage(envelope_of(name), stored).run(SALES[40:]) == expected(name) != []
         return
     with pytest.raises(PayloadRefused, match=f"by Python {python}, and this is Python") as refused:

@@ -74,6 +74,7 @@ class Fabric:
         self.time = 0.0
         self.budget = Budget()
         self.outside = Outside(
+            lacks_block=lambda name: True,
             call=self._call,
             tell=lambda node, body: self.told.append((node, body)),
             expel=self.expel,

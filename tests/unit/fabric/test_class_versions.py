@@ -10,6 +10,7 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
+from pythons_for_tests import as_if_stored_without_sources
 
 import activebroker as ab
 from activebroker.core.errors import ChannelTypeConflict
@@ -296,7 +297,7 @@ def test_a_predicate_stands_in_for_code_that_cannot_run(
     envelope = pack(spec, type_, analyse(spec, type_), key=b"k")
     assert envelope.exact
     if not runs:
-        monkeypatch.setattr("activebroker.shipping.payload.PYTHON_VERSION", (2, 7))
+        as_if_stored_without_sources(monkeypatch)
     payload: Payload = load(envelope, b"k", TypeRegistry())
     assert payload.stateless is not runs
     runner = FilterRunner(payload, channel="x", name="F", shared=False, stop_on_error=False)

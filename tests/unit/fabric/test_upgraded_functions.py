@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 import pytest
+from pythons_for_tests import as_if_stored_without_sources
 
 import activebroker as ab
 from activebroker.filters.transforms.booleans import returns_boolean
-from activebroker.shipping import payload
 
 pytestmark = pytest.mark.fast
 
@@ -111,7 +111,7 @@ def test_a_script_that_ends_with_a_condition_can_run_twice(orders):
 
 def test_a_bare_function_is_refused_if_the_options_cannot_be_read(orders, monkeypatch):
     public = orders.map(same, at="atlanta")
-    monkeypatch.setattr(payload, "PYTHON_VERSION", (3, 0))
+    as_if_stored_without_sources(monkeypatch)
     with pytest.raises(ab.errors.InvalidFilter, match=r"ab\.Map\(tenfold"):
         public.upgrade(tenfold)
 

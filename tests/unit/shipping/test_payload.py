@@ -15,9 +15,10 @@ import pytest
 from activebroker.core.errors import FilterNotPicklable, InvalidFilter, PayloadRefused
 from activebroker.events import ANY, Event, EventType, TypeRegistry, describe, encode
 from activebroker.filters import FIFOFilter
+from activebroker.pickling.sources import PYTHON
 from activebroker.runners.runner import FilterRunner
 from activebroker.shipping.analysis.predicates import analyse
-from activebroker.shipping.envelopes.signed_envelope import PYTHON_VERSION, Envelope, verify
+from activebroker.shipping.envelopes.signed_envelope import Envelope, verify
 from activebroker.shipping.envelopes.signed_envelope import signed as sign
 from activebroker.shipping.filter_spec import FilterSpec
 from activebroker.shipping.packer import pack
@@ -96,7 +97,7 @@ def forwarded(payload: Payload, *contents: object) -> list[object]:
 def test_an_envelope_tells_what_it_holds() -> None:
     envelope = packed((AtLeast, 100.0))
     assert envelope.name == "AtLeast"
-    assert envelope.python == PYTHON_VERSION
+    assert envelope.python == PYTHON
     assert envelope.code_hash == hashlib.sha256(envelope.body).hexdigest()
     assert (envelope.exact, envelope.stateful) == (False, True)
     assert (envelope.shared, envelope.on_error, envelope.idle_after) == (False, "skip", None)
@@ -254,7 +255,7 @@ def test_code_of_another_python_version_is_not_unpickled() -> None:
 
 
 def test_a_python_version_that_came_over_the_wire_as_a_list_is_understood() -> None:
-    envelope = signed(msgspec.structs.replace(packed((AtLeast, 3)), python=[*PYTHON_VERSION]))
+    envelope = signed(msgspec.structs.replace(packed((AtLeast, 3)), python=[*PYTHON]))
     assert type(unpack(envelope, KEY).make()).__name__ == "AtLeast"
 
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 import pytest
+from pythons_for_tests import as_if_stored_without_sources
 
 import activebroker as ab
 from activebroker.core.errors import PayloadRefused
@@ -42,7 +43,7 @@ def test_a_device_continues_its_window(plain_brokers, tmp_path, monkeypatch, typ
         readings = fabric.channel(tmp_path.name, type_)
         with readings.derive(minutes(where="at > 1"), at="atlanta").subscribe(timeout=30) as counts:
             publish(1, 2, 3)
-            monkeypatch.setattr(payload, "PYTHON_VERSION", (3, 99))
+            as_if_stored_without_sources(monkeypatch)
             publish(4, 200)
             assert next(iter(counts)).content.n == 3
         readings.close()
@@ -60,7 +61,7 @@ def test_a_device_continues_its_window(plain_brokers, tmp_path, monkeypatch, typ
 def test_only_a_window_without_users_code_is_loaded(monkeypatch, window, loads) -> None:
     parents = [("readings", EventType.of(Reading))]
     envelope = pack_steps(window, parents, Wanted("hub", None, 1), KEY).partial.envelope
-    monkeypatch.setattr(payload, "PYTHON_VERSION", (3, 99))
+    as_if_stored_without_sources(monkeypatch)
     if loads:
         loaded = payload.load(envelope, KEY, TypeRegistry())
         assert loaded.output.fingerprint == envelope.output.fingerprint

@@ -4,9 +4,9 @@ import json
 from dataclasses import dataclass
 
 import pytest
+from pythons_for_tests import as_if_stored_without_sources
 
 import activebroker as ab
-from activebroker.shipping import payload
 
 
 @dataclass
@@ -26,7 +26,7 @@ def test_a_log_and_a_sink_resume(tmp_path, monkeypatch, type):
         orders.log(tmp_path / "log", at="hub")
         orders.add_sink(tmp_path / "out.jsonl", at="hub")
         publish(orders, 1)
-    monkeypatch.setattr(payload, "PYTHON_VERSION", (3, 99))
+    as_if_stored_without_sources(monkeypatch)
     with ab.Fabric(["hub"], data=tmp_path / "data") as fabric:
         publish(orders := fabric.channel("orders", type), 2)
         assert orders.positions() == range(2)
