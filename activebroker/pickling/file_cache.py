@@ -64,6 +64,7 @@ class Copy:
         import fcntl
 
         self.content, self._home = content, _folder() / content.id
+        self._manifest = self._home / "manifest"
         weakref.finalize(self, _release, _hold(self._home))
         with (self._home / "lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -73,7 +74,12 @@ class Copy:
 
     @property
     def manifest(self) -> bytes:
-        return (self._home / "manifest").read_bytes()
+        return self._manifest.read_bytes()
+
+    @property
+    def is_deleted(self) -> bool:
+        """A quick check for whether somebody has removed the temporary files."""
+        return not self._manifest.exists()
 
     @property
     def is_whole(self) -> bool:
@@ -98,7 +104,7 @@ class Copy:
                         )
                     yield block
 
-        (self._home / "manifest").unlink(missing_ok=True)
+        self._manifest.unlink(missing_ok=True)
         shutil.rmtree(root := self._home / "content", ignore_errors=True)
         entries = entries_in(manifest := next(checked([self.content.id])))
         blocks = checked(digest for entry in entries for digest in entry.blocks)
@@ -113,7 +119,7 @@ class Copy:
         except BaseException:
             shutil.rmtree(root, ignore_errors=True)  # the disk may be full
             raise
-        (self._home / "manifest").write_bytes(manifest)
+        self._manifest.write_bytes(manifest)
 
 
 _captured: dict[Path, tuple[object, Copy]] = {}  # the last copy of each, with its files' times
@@ -155,14 +161,17 @@ def capture(root: Path, files: Sequence[Path]) -> Content:
 
 
 def files_below(folder: Path) -> list[Path]:
-    """The files of a folder and its subfolders in a fixed order, without hidden ones."""
+    """The files of a folder and its subfolders in a fixed order, without hidden ones. A link
+    that leads nowhere is among them, so that reading it fails."""
     found = []
     for parent, folders, names in folder.walk(follow_symlinks=True):
         folders[:] = [each for each in folders if not each.startswith((".", "__pycache__"))]
+        above = {each.resolve() for each in (parent, *parent.parents)}
+        folders[:] = [each for each in folders if (parent / each).resolve() not in above]
         found += [parent / each for each in names if not each.startswith(".")]
         if len(found) > 10 * MAX_FILES_IN_FOLDER:  # `capture` refuses these
             break
-    return sorted(filter(Path.is_file, found))
+    return sorted(each for each in found if each.is_file() or not each.exists())
 
 
 def entries_in(manifest: bytes) -> tuple[Entry, ...]:

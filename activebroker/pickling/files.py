@@ -36,7 +36,7 @@ class FilePath(str):
 
 
 def path_in(content: Content, inner: str = "") -> FilePath:
-    path = FilePath(content.path / inner)
+    path = FilePath(f"{content.path / inner}{'/' * inner.endswith('/')}")
     path.content, path.inner = content, inner
     return path
 

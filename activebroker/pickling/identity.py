@@ -20,6 +20,7 @@ from activebroker.events.columns.rows import drop_methods
 from activebroker.pickling.decorators import REDUCERS, Cached
 from activebroker.pickling.event_classes import drop_addresses
 from activebroker.pickling.origins import is_users_own
+from activebroker.pickling.package_data import shipped_data
 from activebroker.pickling.pickler import Pickler, pickled_by
 
 _BEHAVIOUR = (
@@ -143,6 +144,8 @@ class _Canonical(Pickler):
         # Immutable values are written as copies: which of them are one object varies by run.
         kind = type(value)
         if kind is str:
+            if (path := shipped_data(value)) is not None:
+                return path
             is_id = value in internals._DYNAMIC_CLASS_TRACKER_BY_ID
             return b"class" if is_id else b"str " + value.encode(errors="surrogatepass")
         if kind is bytes:

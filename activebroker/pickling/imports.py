@@ -5,7 +5,8 @@ result is appended to the pickle as `Imports` in MessagePack, their size in 4 by
 format, and `MAGIC`. A plain pickle ends with a period, and so never with `MAGIC`.
 
 The MessagePack is a map with `sources`, `required`, `possible`, `digest` and `external`, and
-`MAGIC` is `AB 49 4D 50`. Format 2 also has `files`, each `[name, id, size]`, and `data`.
+perhaps `versions`. `MAGIC` is `AB 49 4D 50`. Format 2 also has `files`, each `[name, id, size]`,
+and `data`.
 """
 
 import ast
@@ -28,7 +29,7 @@ import msgspec
 from activebroker.core import decoding
 from activebroker.core.errors import PayloadRefused
 from activebroker.pickling.file_cache import Content
-from activebroker.pickling.origins import is_users_own
+from activebroker.pickling.origins import has_claimed_part, is_users_own
 from activebroker.pickling.sources import nested
 from activebroker.pickling.stable_names import is_ours
 
@@ -54,6 +55,11 @@ class Imports(msgspec.Struct, frozen=True, omit_defaults=True):
     external: tuple[str, ...] = ()  # all unguarded imports that are not shipped, and their packages
     files: tuple[Content, ...] = ()
     data: dict[str, Content] = {}  # those of them that are the data files of a package, by its name
+    versions: dict[str, str] = {}  # of the shipped distributions, if the code may ask for these
+
+    def with_versions(self, versions: dict[str, str]) -> Imports:
+        digest = hashlib.sha256(ascii((self.digest, versions)).encode()).hexdigest()[:32]
+        return msgspec.structs.replace(self, versions=versions, digest=digest) if versions else self
 
     def with_files(self, files: Collection[Content], data: dict[str, Content]) -> Imports:
         if not (every := tuple(sorted({*files, *data.values()}))):
@@ -234,7 +240,7 @@ def own_source(name: str) -> Source | None:
     folders, probe = list(spec.submodule_search_locations or ()), ModuleType(name)
     file = spec.origin if spec.has_location else None
     vars(probe).update(__file__=file, __path__=folders)
-    if not is_users_own(probe):
+    if not (is_users_own(probe) or has_claimed_part(name)):
         return None
     text = None if file else ""
     if file and file.endswith(".py"):

@@ -46,7 +46,7 @@ class Modules:
         self._running: dict[str, ModuleType] = {}
         self._ready: dict[str, ModuleType] = {}
         self._lock = threading.RLock()
-        if imports.data:
+        if imports.data or imports.versions:
             redirect_lookups()
 
     def source_of(self, name: str) -> Source | None:
@@ -121,7 +121,7 @@ class Modules:
     def _owner(self) -> Modules:
         """The instance that holds the loaded modules. Stages with the same sources share one, since
         a module may load a model."""
-        key = *self.imports.sources.items(), *self._classes.values(), *self.imports.files
+        key = *self.imports.sources.items(), *self._classes.values(), self.imports.digest
         return self if self._is_imported else _owners.setdefault(key, self)
 
     @cached_property

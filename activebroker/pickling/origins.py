@@ -11,6 +11,7 @@ revision has to say what runs, however its author has installed it.
 """
 
 import csv
+import re
 import sys
 import sysconfig
 from collections.abc import Iterator
@@ -25,9 +26,10 @@ _PACKAGES = {"site-packages", "dist-packages"}
 # Every node has these, however it came to them.
 EVERYWHERE = {"activebroker", "derivation", "predicate_extract", "ray_deploy", "cloudpickle"}
 _path = cache(Path)  # each pickle asks for the same few, and parsing is slow
-_claimed: dict[str, tuple[str, str]] = {}  # by top-level module: its distribution, and the version
+_claimed: dict[str, tuple[str, str]] = {}  # by module: its distribution, and the version
 _HAS_CLAIMS = ContextVar("claims", default=True)
 _COMPILED = ".so", ".pyd", ".dylib"
+_NEEDS_US = re.compile(r"activebroker(?![\w.-])(?!.*\bextra\b)", re.IGNORECASE)
 
 
 def claim(code: object, is_ours_to_run: bool = False) -> None:
@@ -42,7 +44,7 @@ def claim(code: object, is_ours_to_run: bool = False) -> None:
         code = code.func if isinstance(code, partial) else code.__self__
     name = str((code if isinstance(code, type | FunctionType) else type(code)).__module__)
     top, module = name.partition(".")[0], sys.modules.get(name)
-    if module is None or top in (*EVERYWHERE, *_claimed) or top in sys.stdlib_module_names:
+    if module is None or top in EVERYWHERE or top in sys.stdlib_module_names or claimed(name):
         return
     for place, is_package in _places(module):
         if _is_installed(name, place, is_package):
@@ -51,7 +53,13 @@ def claim(code: object, is_ours_to_run: bool = False) -> None:
 
 def claimed(module: str) -> tuple[str, str] | None:
     """The name and version of the claimed distribution that has a module."""
-    return _claimed.get(module.partition(".")[0]) if _claimed and _HAS_CLAIMS.get() else None
+    if not (_claimed and _HAS_CLAIMS.get()):
+        return None
+    return _claimed.get(module.partition(".")[0]) or _claimed.get(".".join(module.split(".")[:2]))
+
+
+def has_claimed_part(namespace: str) -> bool:
+    return any(each.startswith(f"{namespace}.") for each in _claimed)
 
 
 @contextmanager
@@ -69,11 +77,24 @@ def _claim(root: Path, inside: str, is_ours_to_run: bool) -> None:
         if inside not in (record := each.read_text("RECORD") or ""):
             continue
         files = [row[0] for row in csv.reader(record.splitlines()) if row]
-        is_for_us = any(need.lower().startswith("activebroker") for need in each.requires or ())
-        is_own = is_ours_to_run or is_for_us or each.read_text("direct_url.json")
+        is_for_us = any(map(_NEEDS_US.match, each.requires or ()))
+        is_conda = "conda" in (each.read_text("INSTALLER") or "")  # which builds from a folder
+        is_own = is_ours_to_run or is_for_us or (each.read_text("direct_url.json") and not is_conda)
         if is_own and inside in files and not any(file.endswith(_COMPILED) for file in files):
-            tops = {e.partition("/")[0].removesuffix(".py") for e in files if e.endswith(".py")}
-            _claimed.update(dict.fromkeys(tops, (each.name, each.version)))
+            _claimed.update(dict.fromkeys(_modules(root, files), (each.name, each.version)))
+
+
+def _modules(root: Path, files: list[str]) -> set[str]:
+    """The top-level modules of a distribution; of a namespace that others share, only its parts."""
+    paths = [file.removesuffix(".py").split("/") for file in files if file.endswith(".py")]
+    own = {"/".join(file.split("/")[:2]) for file in files}
+    shared = {
+        top
+        for top in {path[0] for path in paths if path[1:]}
+        if f"{top}/__init__.py" not in own
+        if any(f"{top}/{e.name}" not in own for e in (root / top).glob("[!_]*"))
+    }
+    return {".".join(path[: 1 + (path[0] in shared)]) for path in paths}
 
 
 def is_users_own(module: ModuleType) -> bool:

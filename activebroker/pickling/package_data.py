@@ -5,19 +5,24 @@ or `pkgutil.get_data`. A path is pickled as one into the shipped copy. The other
 the package, which a broker lacks or has in another release; so they are made to look at who calls.
 """
 
+import dis
 import os
 import pkgutil
+import re
 import sys
+import traceback
 from collections.abc import Iterable, Iterator
 from functools import cache, wraps
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
-from types import CodeType, FrameType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from activebroker.pickling.file_cache import Content, capture, files_below
 from activebroker.pickling.files import FilePath, path_in
+from activebroker.pickling.imports import Imports
 from activebroker.pickling.origins import is_users_own
+from activebroker.pickling.sources import nested
 
 _CODE = ".py", ".pyc", ".pyi", ".typed"
 _LONGEST = 1024  # characters of a string that may be a path
@@ -31,17 +36,39 @@ def data_of(folder: Path) -> Content | None:
 
 def shipped_path(value: str) -> FilePath | None:
     """Return the path in a shipped copy, for one that leads into a package of the user's that has
-    data files. A data file is shipped alone."""
-    if len(value) > _LONGEST or not os.path.isabs(value) or not os.path.exists(value):  # noqa: PTH110, PTH117 - never raise
+    data files."""
+    if value[:1] != "/" or len(value) > _LONGEST or not os.path.exists(value):  # noqa: PTH110 - never raises
         return None
     path = Path(os.path.normpath(value))
     folder = next(filter(_is_own_package, reversed([path, *path.parents])), None)
-    if folder is None:
+    if folder is None or (content := data_of(folder)) is None:
         return None
-    if path.is_file() and path.suffix not in _CODE:
-        return FilePath(path).captured()
-    content = data_of(folder)
-    return None if content is None else path_in(content, path.relative_to(folder).as_posix())
+    return path_in(content, path.relative_to(folder).as_posix() + "/" * value.endswith("/"))
+
+
+def shipped_data(value: str) -> FilePath | None:
+    """As `shipped_path`, but not for the paths of code, which every function and module has."""
+    is_code = value[:1] != "/" or value.endswith(_CODE) or os.path.exists(f"{value}/__init__.py")  # noqa: PTH110
+    return None if is_code else shipped_path(value)
+
+
+def stays_in_package(function: FunctionType) -> bool:
+    """Whether a function mentions `__file__`, and does not seem to leave its package from there, as
+    for a file in the project's folder."""
+    codes = list(nested(function.__code__))
+    if not any("__file__" in each.co_names for each in codes):
+        return False
+    words = [step.argval for each in codes for step in dis.get_instructions(each)]
+    words = [each for each in words if isinstance(each, str)]
+    ups = sum((each in ("parent", "dirname")) + each.split("/").count("..") for each in words)
+    depth = str(function.__globals__.get("__package__")).count(".") + 1
+    return "parents" not in words and ups <= depth * words.count("__file__")
+
+
+def asks_for_versions(codes: Iterable[CodeType], modules: Iterable[str]) -> bool:
+    """Whether code that refers to these modules may look up the version of a distribution."""
+    names = {name for code in codes for name in code.co_names}
+    return {"importlib", "metadata"} <= names or "importlib.metadata" in (*names, *modules)
 
 
 def asks_for_data(codes: Iterable[CodeType], modules: Iterable[str]) -> bool:
@@ -61,7 +88,9 @@ def _is_own_package(folder: Path) -> bool:
 
 @cache
 def redirect_lookups() -> None:
-    """Let `importlib.resources` and `pkgutil.get_data` give shipped code its own data files."""
+    """Let `importlib.resources` and `pkgutil.get_data` give shipped code its own data files, and
+    `importlib.metadata` its own version."""
+    from importlib import metadata
     from importlib.resources import _common
 
     resolve, get_data = vars(_common)["resolve"], pkgutil.get_data
@@ -75,23 +104,40 @@ def redirect_lookups() -> None:
             return get_data(package, resource)
         return Path(str(module.__file__)).parent.joinpath(resource).read_bytes()
 
-    pkgutil.get_data = redirected
+    class Shipped(metadata.PathDistribution):
+        def __init__(self, name: str, version: str) -> None:
+            self._text = f"Name: {name}\nVersion: {version}\n"
+
+        def read_text(self, filename: Any) -> str | None:
+            return self._text if filename == "METADATA" else None
+
+    @wraps(distribution := metadata.distribution)
+    def shipped_or_installed(name: str) -> metadata.Distribution:
+        versions = (each for imports in _of_callers() for each in imports.versions.items())
+        found = (Shipped(*each) for each in versions if _plain(each[0]) == _plain(name))
+        return next(found, None) or distribution(name)
+
+    pkgutil.get_data, metadata.distribution = redirected, shipped_or_installed  # type: ignore[assignment]
+
+
+def _plain(name: str) -> str:
+    return re.sub(r"[-_.]+", "-", name).lower()
 
 
 def _shipped(name: str) -> ModuleType | None:
     """Return an empty module in the copy of a package that belongs to the calling code."""
     top, *inner = name.partition("@")[0].split(".")
-    for frame in _callers():
-        modules: Any = getattr(frame.f_builtins.get("__import__"), "__self__", None)
-        if content := getattr(getattr(modules, "imports", None), "data", {}).get(top):
+    for imports in _of_callers():
+        if content := imports.data.get(top):
             path = content.path.joinpath(*inner)
             file = (path if path.is_dir() else path.parent) / "__init__.py"
             return module_from_spec(spec_from_file_location(name, file))  # type: ignore[arg-type]
     return None
 
 
-def _callers() -> Iterator[FrameType]:
-    frame: FrameType | None = sys._getframe()
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
+def _of_callers() -> Iterator[Imports]:
+    """Yield what was shipped with each function on the stack."""
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        modules = getattr(frame.f_builtins.get("__import__"), "__self__", None)
+        if isinstance(imports := getattr(modules, "imports", None), Imports):
+            yield imports

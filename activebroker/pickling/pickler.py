@@ -20,6 +20,7 @@ So is any filter in a process that did not define it.
 """
 
 import io
+import os
 import pickle
 import pkgutil
 import sys
@@ -113,25 +114,29 @@ def dump_code(
         met = (each for each in used._met if claimed(each) or not _travels(each))
         installed.update(imports.external, met)
     if has_files:
-        packages = known.data if known else dict(_data_for(units, imports, used._met))
+        late = [each for e in imports.sources.values() for each in sources.nested(compiled(e)[0])]
+        codes = [*late, *(each for unit in units for each in sources.nested(unit.code))]
+        modules = {*used._met, *imports.sources}
+        is_asked = package_data.asks_for_data(codes, modules)
+        is_asked |= any("__file__" in each.co_names for each in late)
+        packages = known.data if known else dict(_data_of(codes, modules)) if is_asked else {}
         imports = imports.with_files(used.files, packages)
+        if package_data.asks_for_versions(codes, modules):
+            own = dict(sorted(filter(None, map(claimed, modules))))
+            imports = imports.with_versions(known.versions if known else own)
     return imports.after(data)
 
 
-def _data_for(units: list[Code], imports: Imports, met: set[str]) -> Iterator[tuple[str, Content]]:
-    """Yield the data files of the user's packages, if this code may look them up when it runs."""
-    modules = [each for e in imports.sources.values() for each in sources.nested(compiled(e)[0])]
-    codes = [*modules, *(each for unit in units for each in sources.nested(unit.code))]
-    if package_data.asks_for_data(codes, met) or any("__file__" in e.co_names for e in modules):
-        named = (each for code in codes for each in code.co_consts if isinstance(each, str))
-        tops = {each.partition(".")[0] for each in (*met, *imports.sources, *named)}
-        for top in sorted(filter(str.isidentifier, tops)):
-            source = own_source(top)
-            is_used = source and (source.file.endswith(".py") or top in sys.modules)
-            if source and is_used and source.is_package:
-                folder = Path(source.file.removesuffix("__init__.py"))
-                if content := package_data.data_of(folder):
-                    yield top, content
+def _data_of(codes: list[CodeType], modules: set[str]) -> Iterator[tuple[str, Content]]:
+    """Yield the data files of the user's packages among these modules, or that the code names."""
+    named = (each for code in codes for each in code.co_consts if isinstance(each, str))
+    tops = {each.partition(".")[0] for each in (*modules, *named)}
+    for top in sorted(filter(str.isidentifier, tops)):
+        source = own_source(top)
+        if source and source.is_package and (source.file.endswith(".py") or top in sys.modules):
+            folder = Path(source.file.removesuffix("__init__.py"))
+            if content := package_data.data_of(folder):
+                yield top, content
 
 
 def shipped_in(value: Any) -> list[Any]:
@@ -244,6 +249,11 @@ def _reduce_marked(code: CodeType) -> tuple[Any, ...]:
     return _reduce_code(sources.marked(code))
 
 
+def _reduce_environment(environment: object) -> tuple[Any, ...]:
+    """`from os import environ` means that of the filter's place. A copy would have all secrets."""
+    return pkgutil.resolve_name, ("os:environb" if environment is os.environb else "os:environ",)
+
+
 def _refuse_import(lazy: object) -> NoReturn:
     """Raise for a lazy import that could not be finished."""
     raise pickle.PicklingError(
@@ -299,6 +309,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         theirs = reduce(or_, reversed(cloudpickle.Pickler.dispatch_table.maps))
         ours: dict[type, Any] = {msgspec.Meta: reduce_meta}
         ours[CodeType] = _reduce_marked if self.has_sources else _reduce_code
+        ours[type(os.environ)] = _reduce_environment
         ours |= type_forms.REDUCERS
         ours |= _of_ray(self.for_digest) | ({LAZY: _refuse_import} if LAZY else {})
         self.dispatch_table = theirs | REDUCERS | sentinels.REDUCERS | annotated.REDUCERS | ours
@@ -403,8 +414,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             names = reduced[2][1]["__globals__"]
             _refuse_mocks(value, names)
             if self.has_files:
-                codes = sources.nested(value.__code__)
-                self._reads_location |= any("__file__" in each.co_names for each in codes)
+                self._reads_location |= package_data.stays_in_package(value)
                 self._relocate(names)
             return self._with_source(value, reduced) if self.has_sources else reduced
         if isinstance(value, type) and isinstance(reduced, tuple):
@@ -426,6 +436,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 class _FilePickler(Pickler):
     has_files = True
+
+    def persistent_id(self, value: Any) -> FilePath | None:
+        return package_data.shipped_data(value) if type(value) is str else None
 
 
 class LocalPickler(Pickler):
@@ -481,6 +494,9 @@ class Finding:
         self._here_already: set[type] = set()
         self.defined: list[Any] = []
         self.imported: list[type] = []
+
+    def persistent_load(self, path: FilePath) -> FilePath:
+        return path
 
     def load(self) -> Any:
         value = super().load()  # type: ignore[misc]

@@ -69,7 +69,11 @@ def test_each_event_has_the_result_of_one_revision_of_a_package_and_its_model(tm
             more(got)
             install(tmp_path, "0.2", bonus=200, vat=7)
             said = apply("A new release")
-            for part in "package shop: 0.1 -> 0.2", "constant BONUS: 100 -> 200", "file shop":
+            for part in (
+                "package shop: 0.1 -> 0.2",
+                "constant BONUS: 100 -> 200",
+                "data files of shop",
+            ):
                 assert part in said
             more(got)
             train(model, 2000)

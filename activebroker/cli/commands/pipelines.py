@@ -201,7 +201,7 @@ def pipelines(
         every = fabric.pipelines()
     found = [each for each in every if pipeline in (None, each["pipeline"])]
     if pipeline is not None and not found:
-        known = [each["pipeline"] for each in every]
+        known = sorted({each["pipeline"] for each in every})
         raise InvalidArgument(f"There is no pipeline {pipeline!r}.{suggestion(pipeline, known)}")
     if as_json:
         print_json(found)

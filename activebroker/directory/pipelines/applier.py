@@ -473,6 +473,9 @@ class Applier:
                 why = error.details.get("error", error)
                 text = f"Sink {step.name!r} cannot start at {node!r}: {why}"
                 raise ApplyFailed(text, cause=Cause.REFUSED, channel=step.name) from error
+            if isinstance(error, PayloadRefused):
+                text = f"Step {step.name!r}: {error}"
+                raise PayloadRefused(text, cause=error.cause, **error.details) from error
             raise
         yield from self.wiring.tidy([(node, Undeploy(id, discard=True))])
 

@@ -313,7 +313,7 @@ def rollback(
     check_text(name, "name")
     message = _checked(message)
     if not (history := _read(membership, name, patience := _patience(timeout)).history):
-        known = [each.pipeline for each in _read(membership, "", patience).history]
+        known = sorted({each.pipeline for each in _read(membership, "", patience).history})
         raise InvalidArgument(f"There is no pipeline {name!r}.{suggestion(name, known)}")
     numbers = [each.number for each in history]
     info = _read(membership, name, patience, revision=_previous(history) if to is None else to)

@@ -9,7 +9,6 @@ import logging
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary
 
 from activebroker.core.errors import ActiveBrokerError, ChannelTypeConflict, NameTaken
 from activebroker.fabric.session.membership import Membership
@@ -23,9 +22,10 @@ MOST_CHANNELS = 10_000  # of a fabric, among which those of a notebook are looke
 class _Made(NamedTuple):
     cell: int
     thing: Any  # with a method `close`
+    make: Callable[[], Any] = lambda: None
 
 
-_made: WeakKeyDictionary[Membership, dict[Hashable, _Made]] = WeakKeyDictionary()
+_made: dict[Membership, dict[Hashable, _Made]] = {}
 _fabrics: dict[Hashable, _Made] = {}
 
 
@@ -60,10 +60,16 @@ def replacing[T](membership: Membership, kind: str, name: object, make: Callable
             raise
         with suppress(ActiveBrokerError):  # `make` then says what is still in the way
             old.thing.close()
-        new = make()
-        log.warning("The %s %r of an earlier cell is replaced.", kind, name)
+        what = ", and what was derived from it is closed" * (kind == "channel")
+        log.warning("The %s %r of an earlier cell is replaced%s.", kind, name, what)
+        try:
+            new = make()
+        except ActiveBrokerError:
+            with suppress(ActiveBrokerError):  # as an assignment that fails leaves the old value
+                made[key] = old._replace(thing=old.make())
+            raise
     if is_own:
-        made[key] = _Made(cell, new)
+        made[key] = _Made(cell, new, make)
     return new
 
 

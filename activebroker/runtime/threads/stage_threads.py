@@ -37,7 +37,7 @@ from activebroker.node.inputs import (
     WorkDone,
 )
 from activebroker.node.stage.stage import ChainLink
-from activebroker.pickling.file_cache import FetchFiles
+from activebroker.pickling.file_cache import Copy, FetchFiles
 from activebroker.protocol.blocks import blocks_of
 from activebroker.protocol.requests import VersionsDiffer
 from activebroker.protocol.roles import (
@@ -161,6 +161,7 @@ class StageThreads:
         is_group |= spec.input.shard is not None and isinstance(spec.role, FilterRole)
         actor = self._actor if is_group and spec.envelope and not spec.envelope.calls else None
         worker = self._stages[spec.id] = _StageStrand(executor, carry_out, seat, self._post, actor)
+        worker.fetch_again = self._lacks_files
         self._block_users.add(worker)
         if isinstance(executor, Supervisor) and executor.loads_at_once:
             self._post(executor.load())  # which takes less than to wake a thread
@@ -409,7 +410,8 @@ class _StageStrand:
             actor.stages.add(executor.spec.id)
         self._post = post
         self.ahead = ChainResults()
-        self.files: Sequence[object] = ()  # the copies that its filter reads
+        self.files: Sequence[Copy] = ()  # that its filter reads
+        self.fetch_again: Callable[[_StageStrand], object] = lambda _: None
         self.at_work = threading.Lock()  # a chain runs the executor in another stage's thread
         self._cpu_seconds = 0.0  # that were not reported yet
 
@@ -470,6 +472,8 @@ class _StageStrand:
         return answers
 
     def _timed(self, work: Work) -> tuple[list[Answer], float, float]:
+        if self.files and isinstance(work, RunStage) and any(e.is_deleted for e in self.files):
+            self.fetch_again(self)
         begin, began_at = self._clock(), time.monotonic()
         answers = self._carry_out(work)
         return answers, self._clock() - begin, time.monotonic() - began_at

@@ -24,7 +24,9 @@ from activebroker.shipping.envelopes.signed_envelope import Envelope
 from activebroker.shipping.payload import Payload, unpack
 
 MOST = 8  # that are listed for a step
-_SECRET = re.compile(r"pass|pwd|secret|token|key|credential|auth|salt|seed|pin|otp|code", re.I)
+_SECRET = re.compile(
+    "pass|pwd|secret|token|key|credential|auth|salt|seed|pin|otp|code|card|account|phone", re.I
+)
 type Parts = Mapping[str, list[Any]]  # by kind and name
 
 
@@ -54,7 +56,11 @@ def _lines(old: Parts, new: Parts) -> Iterator[str]:
             values = [*old[name], *new[name]]
             is_plain = all(each is None or type(each) in (bool, int, float) for each in values)
             is_shown = is_plain and len(values) == 2 and not _SECRET.search(name)
-            yield f"{name}: {values[0]} -> {values[1]}" if is_shown else name
+            is_unset = values[-1] is None or (isinstance(values[-1], str) and not values[-1])
+            if is_shown:
+                yield f"{name}: {values[0]} -> {values[1]}"
+            else:  # as when an environment variable is forgotten
+                yield name + f" is now {values[-1]!r}" * (is_unset and len(values) == 2)
 
 
 def _digest(value: object) -> str:
@@ -66,7 +72,8 @@ def _shipped(envelope: Envelope) -> Parts:
     for name, source in imports.sources.items():
         parts[f"module {name}"].append(compiled(source)[1])
     for file in imports.files:
-        parts[f"file {file.name}"].append(file.id)
+        kind = "data files of" if file in imports.data.values() else "file"
+        parts[f"{kind} {file.name}"].append(file.id)
     return parts
 
 

@@ -31,7 +31,7 @@ def add_files(session: SparkSession, files: Iterable[Content]) -> None:
                 file.write(len(copy.manifest).to_bytes(4) + copy.manifest)
                 file.writelines(block for _, block in copy.blocks())
             if is_remote(session):
-                session.addArtifacts(str(path), file=True)
+                session.addArtifacts(path.as_uri(), file=True)
             else:
                 session.sparkContext.addFile(path.as_uri())
             added[content.id] = folder

@@ -67,6 +67,8 @@ def test_new_content_is_a_change_and_a_rollback_brings_the_old(tmp_path, form, i
         forget_copies()
         fabric.rollback("job")
         assert result(fabric)["text"] == "one"
+        forget_copies()  # while it runs
+        assert result(fabric)["text"] == "one"
 
 
 def test_a_folder_of_many_blocks_outlasts_a_restart(tmp_path):
@@ -130,6 +132,9 @@ READS = {
     "__file__": ("", "Path(__file__).with_name(NAME).read_text()"),
     "path": ("DATA = Path(__file__).parent / NAME", "DATA.read_text()"),
     "string": ("HERE = os.path.dirname(__file__)", "Path(HERE, NAME).read_text()"),
+    "slash": ("HERE = os.path.dirname(__file__) + '/'", "Path(HERE + NAME).read_text()"),
+    "sibling": ("DATA = Path(__file__).parent / 'other'", "DATA.with_name(NAME).read_text()"),
+    "nested": ("ALL = {1: [f'{Path(__file__).parent}/{NAME}']}", "Path(ALL[1][0]).read_text()"),
     "package": ("import rated", "Path(rated.__file__).with_name(NAME).read_text()"),
 }
 
@@ -150,6 +155,8 @@ def test_a_package_brings_the_data_files_of_its_revision(tmp_path, monkeypatch, 
     }
     for name, text in texts.items():
         (package / f"{name}.py").write_text(text)
+    (package / "other").touch()
+    (package / "loop").symlink_to(".")
     monkeypatch.syspath_prepend(package.parent)
     rate = importlib.import_module("rated.job").rate
     with ab.Fabric(["a"]) as fabric:

@@ -1,5 +1,6 @@
 """A step that cannot load fails itself, and no event; a revision says what it has changed."""
 
+import os
 import subprocess
 from pathlib import Path
 from unittest import mock
@@ -10,6 +11,7 @@ from brokers_for_tests import until
 import activebroker as ab
 from activebroker.core.errors import ApplyFailed, FilterNotPicklable
 from activebroker.observe import report
+from activebroker.pickling.pickler import dump_code, loads
 from activebroker.shipping.envelopes import package_versions
 
 pytestmark = pytest.mark.fast
@@ -175,3 +177,11 @@ def test_a_revision_has_the_commit_of_its_pipeline(tmp_path):
         fabric.apply(names["job"], name="edited")
         commit = git("rev-parse", "HEAD")[:12]
         assert [each["commit"] for each in fabric.pipelines()] == [commit, f"{commit}-dirty"]
+
+
+def test_the_environment_is_not_shipped(monkeypatch):
+    monkeypatch.setenv("UNRELATED_PASSWORD", "swordfish")
+    environ, get = os.environ, os.environ.get
+    data = dump_code(lambda: (environ["REGION"], get("REGION")))
+    monkeypatch.setenv("REGION", "north")
+    assert b"swordfish" not in data and loads(data)() == ("north", "north")

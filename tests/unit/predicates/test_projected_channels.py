@@ -160,7 +160,7 @@ def in_python(target: Any, contents: list[Any], output: EventType) -> Any:
     instance = target[0](*target[1:]) if isinstance(target, tuple) else None
     results, errors = [], {}
     for row, content in enumerate(copy.deepcopy(contents)):
-        made = None
+        made, before = None, copy.deepcopy(instance)
         try:
             if instance is not None:
                 instance._forwarded = []
@@ -176,6 +176,7 @@ def in_python(target: Any, contents: list[Any], output: EventType) -> Any:
             results += [e if isinstance(e, plain) else carried(output, e) for e in made]
         except Exception as error:  # noqa: BLE001 - whatever the filter raises
             errors[row] = type(error).__name__ if made is None else ""
+            instance = before  # an event that fails has no effect
     return results, errors
 
 

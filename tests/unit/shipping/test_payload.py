@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from pythons_for_tests import as_if_stored_without_sources
 
 from activebroker.core.errors import FilterNotPicklable, InvalidFilter, PayloadRefused
 from activebroker.events import ANY, Event, EventType, TypeRegistry, describe, encode
@@ -245,10 +246,11 @@ def test_it_is_refused_and_nothing_of_it_runs(envelope: Envelope, says: str) -> 
     assert not sprung()
 
 
-def test_code_of_another_python_version_is_not_unpickled() -> None:
+def test_bytecode_of_another_python_without_sources_is_not_unpickled(monkeypatch) -> None:
+    as_if_stored_without_sources(monkeypatch)
     with pytest.raises(
         PayloadRefused,
-        match=r"was packed by Python 3\.1; this process runs 3\.\d+\. Use the same minor version",
+        match=r"was packed by Python 3\.1 without its source; this process runs 3\.\d+\. A stored",
     ):
         unpack(signed(trapped(python=(3, 1))), KEY)
     assert not sprung()

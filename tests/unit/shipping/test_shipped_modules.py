@@ -178,7 +178,7 @@ def test_stored_modules_are_read_and_newer_ones_refused():
     verify(envelope, KEY)
     assert (envelope.version, modules_in(envelope.body).find("shop_rates", "RATE")) == (10, 2)
     with pytest.raises(ab.errors.PayloadRefused) as refused:
-        imports_after(envelope.body.replace(b"\1" + MAGIC, b"\2" + MAGIC))
+        imports_after(envelope.body.replace(b"\1" + MAGIC, b"\3" + MAGIC))
     assert refused.value.cause == "newer-format"
 
 
