@@ -7,13 +7,13 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-PROGRESS_LOG = "activebroker.fabric.requests.migration"
+PROGRESS_LOGS = "activebroker.fabric.requests.migration", "activebroker.runtime.file_transfer"
 
 
 @contextmanager
 def restoring_process_state() -> Iterator[None]:
     """Restore the import path, the log's setup, the collector and the handler of SIGTERM."""
-    loggers = map(logging.getLogger, ("activebroker", PROGRESS_LOG))
+    loggers = map(logging.getLogger, ("activebroker", *PROGRESS_LOGS))
     settings = {each: (each.level, list(each.handlers)) for each in loggers}
     handlers = list(logging.root.handlers)
     path, threshold = list(sys.path), gc.get_threshold()

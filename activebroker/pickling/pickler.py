@@ -66,7 +66,7 @@ from predicate_extract.shapes import shape_of
 _NO_FILE = "<dynamic-code>"  # what cloudpickle gives for the name of a file
 _NAMED = (type, FunctionType, Cached, *type_forms.FORMS)  # may be pickled as a name in a module
 _HOOKS = {"enqueue", "key", "snapshot", "restore", "<lambda>"}  # which no user's code need name
-LOOKED_AT = (*_NAMED, ModuleType)
+LOOKED_AT = (*_NAMED, ModuleType, FilePath)
 # Every pickle of code names a dozen of these, and they never travel.
 _OF_CLOUDPICKLE = frozenset(
     each

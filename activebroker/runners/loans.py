@@ -136,7 +136,7 @@ def upgrades_in(version: str) -> str:
 
 def lend(runner: Lending, payload: Payload, envelope: Envelope, supplier: str) -> FilterLoan:
     """Return the loan for a device. The runner does not change."""
-    if not (program := envelope.findings.program if envelope.findings and payload.spec else ""):
+    if not (payload.spec and envelope.findings and (program := envelope.findings.program)):
         return FilterLoan(refusal="Its broker cannot load its code.")
     if payload.spec.operator is not None:
         return FilterLoan(version_of(envelope), program, runner.lent_time(supplier))

@@ -4,6 +4,7 @@ import logging
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
+from typing import NoReturn
 
 from activebroker.core.errors import AccessDenied, Cause, PayloadRefused, Unreachable
 from activebroker.core.names import member_of
@@ -88,7 +89,7 @@ def _with_progress(
             log.info("sent %d of %d MB of %s", done / 1e6, content.size / 1e6, content.name)
 
 
-def _gone(content: Content) -> dict[str, bytes]:
+def _gone(content: Content) -> NoReturn:
     raise PayloadRefused(
         f"The fabric lacks the file {content.name}, or cannot read it. Deploy the filter again "
         "from a machine that has it."

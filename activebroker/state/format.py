@@ -65,7 +65,7 @@ def loads(state: bytes) -> Any:
     except PayloadRefused as error:
         if error.cause != "other-python":
             raise
-        raise _of_other_python(error.details["python"], f" {error}") from None
+        raise _of_other_python(str(error.details["python"]), f" {error}") from None
     except (ImportError, AttributeError) as error:  # a package is missing, or a member of an enum
         raise PayloadRefused(
             f"The filter's state refers to what is not here: {error_line(error)}. Install it, or "

@@ -236,6 +236,7 @@ def slot_above_one(channel):
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:The table of channel .* is downstream of a filter")
 @pytest.mark.parametrize(("sent", "ids"), [(None, [1]), (0, [1]), (5, [])])
 def test_a_deletion_that_a_condition_cannot_judge_is_reported(kafka, copy, sent, ids):
     send(kafka, ("c", row(1, 5), None), ("d", None, row(1, sent)), optional=sent is None)
@@ -245,6 +246,7 @@ def test_a_deletion_that_a_condition_cannot_judge_is_reported(kafka, copy, sent,
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:The table of channel .* is downstream of a filter")
 def test_a_plain_tombstone_that_a_condition_cannot_judge_is_reported(kafka, copy):
     kafka.send(kafka.input, [b'{"slot": 5}', None], key="1")
     options = {"key": "id", "follow": False}

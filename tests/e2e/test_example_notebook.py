@@ -34,7 +34,10 @@ def test_its_cells_run_again_unless_stored_data_is_at_stake(run):
     assert run(first) == run(first) == "Reading(sensor='roof', at=3, celsius=35.0)"
     assert "celsius > 41" in run(hot.replace("30", "41"))
     lacking = hot.replace("lambda reading: reading.celsius > 30", "lacking")
-    assert run(f"def lacking(reading):\n    import absent\n{lacking}") == "PayloadRefused"
+    assert (
+        run(f"def lacking(reading):\n    import absent\n    return absent.x\n{lacking}")
+        == "PayloadRefused"
+    )
     assert "at=5" in run(first)
     assert run(typed.replace("at: int", "at: str")) == run(typed) == ""
     assert "Tumbling" in run(window) and "object at" not in run(window)

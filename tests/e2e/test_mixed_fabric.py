@@ -158,5 +158,4 @@ def test_every_order_of_joining_and_deriving_works(
         for kind, made in MADE.items():
             expected = {f"{members[each].name} on {channel}": made for each in suppliers}
             assert came[kind] == expected, (order, kind)
-        shared = "hub" if analyst == "six 3.14" else "consumer"  # which has the same Python
-        assert at == {"exact": "supplier", "counted": shared, "packed": shared}, order
+        assert at == {"exact": "supplier", "counted": "hub", "packed": "hub"}, order

@@ -79,7 +79,7 @@ def waits(fabric):
     return {each["name"]: each["waits"] for each in channels if each["name"] in FILTERS}
 
 with ab.connect(sys.argv[1]) as fabric:
-    while not all("Python" in each for each in waits(fabric).values()):
+    while any(waits(fabric).values()):
         time.sleep(0.1)
     say(json.dumps(waits(fabric)))
     made = {}
@@ -98,9 +98,8 @@ with ab.connect(sys.argv[1]) as fabric:
 """
 
 
-def test_filters_wait_and_continue_with_their_states_when_they_are_deployed_again(tmp_path):
-    ours, theirs = OURS, THEIRS
-    key, other = ab.generate_key(), interpreter(theirs, tmp_path / "environment")
+def test_filters_continue_with_their_states_and_are_found_when_they_are_derived_again(tmp_path):
+    key, other = ab.generate_key(), interpreter(THEIRS, tmp_path / "environment")
     (folder := tmp_path / "programs").mkdir()
 
     def run(python, price):
@@ -111,19 +110,10 @@ def test_filters_wait_and_continue_with_their_states_when_they_are_deployed_agai
             return json.loads(program.line()), json.loads(program.line())
 
     assert set(run(sys.executable, 1)[1].values()) == {1.0}
-    waits, made = run(other, 10)
-    assert len(waits) == 5
-    assert all(f"packed by Python {ours}; this process runs {theirs}" in w for w in waits.values())
-    assert f"compiled by Python {ours}, and this is Python {theirs}" in made.pop("coded")
-    assert made == {"keyed": 11.0, "large": 11.0, "sharing": 11.0, "function": 10.0}
-    with Programs(folder, key) as programs:  # the filter that was refused has its state still
-        broker = programs.run(BROKER, str(tmp_path / "data"))
-        address = next(each for each in broker.line().split() if each.startswith("tcp://"))
-        text = PROGRAM.replace("while not all", "while not any")
-        program = programs.run(text, address.rstrip(".,"), "100")
-        program.line()
-        made = json.loads(program.line())
-    assert made == {"keyed": 111, "large": 111, "sharing": 111, "function": 100, "coded": 101}
+    for python, price, total in (other, 10, 11), (sys.executable, 100, 111):
+        waits, made = run(python, price)
+        assert len(waits) == 5 and not any(waits.values())
+        assert made == dict.fromkeys(waits, total) | {"function": price}
 
 
 PIPELINE = """

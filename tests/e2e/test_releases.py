@@ -105,9 +105,10 @@ def test_each_event_has_the_result_of_one_revision_of_a_package_and_its_model(tm
 @pytest.fixture
 def shop(tmp_path, monkeypatch):
     """The pipeline of an installed release. No process but this one has its package."""
-    monkeypatch.syspath_prepend(install(tmp_path, "0.1", bonus=100, vat=19))
-    train(tmp_path / "model.joblib", 1000)
-    monkeypatch.setenv("MODEL", str(tmp_path / "model.joblib"))
+    monkeypatch.syspath_prepend(site := install(tmp_path, "0.1", bonus=100, vat=19))
+    (site / "shop" / tmp_path.name).touch()  # so that no other test has these contents
+    train(tmp_path / tmp_path.name, 1000)
+    monkeypatch.setenv("MODEL", str(tmp_path / tmp_path.name))
     monkeypatch.setattr(origins, "_claimed", {})
     from shop.job import shop
 
@@ -151,7 +152,7 @@ def test_the_step_runs_on_spark_and_a_broken_model_fails_the_query(spark, shop, 
 
     first, second = scores()
     assert "1119" in first and "2119" in second
-    (tmp_path / "model.joblib").write_bytes(b"half a download")
+    (tmp_path / tmp_path.name).write_bytes(b"half a download")
     with pytest.raises(Exception, match=r"(?s)FilterStopped.*joblib"):
         scores()
 

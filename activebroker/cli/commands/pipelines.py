@@ -111,7 +111,6 @@ def apply(
         name = getattr(function, "__name__", "") if name is None else name
         migrations = _migrations(migrate or [])
         logging.getLogger("activebroker.fabric.pipelines.shadow").setLevel(logging.INFO)
-        logging.getLogger("activebroker.runtime.file_transfer").setLevel(logging.INFO)
         log_progress()
         with _plain_warnings(), visit("apply", address, key) as fabric:
             watch = _watch(fabric, name)

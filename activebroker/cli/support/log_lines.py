@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from enum import StrEnum
 
 from activebroker.cli.app import JSON_LOG
-from activebroker.cli.process_state import PROGRESS_LOG
+from activebroker.cli.process_state import PROGRESS_LOGS
 from activebroker.core.escaping import encodable, indented
 
 
@@ -36,10 +36,10 @@ class _JsonFormatter(logging.Formatter):
 
 
 def log_progress() -> None:
-    """Write to standard error how far the migration of a filter's keys has come."""
-    logger = logging.getLogger(PROGRESS_LOG)
-    logger.setLevel(logging.INFO)
-    logger.addHandler(logging.StreamHandler())
+    """Write to standard error how far a migration of keys, or the sending of a file, has come."""
+    for logger in map(logging.getLogger, PROGRESS_LOGS):
+        logger.setLevel(logging.INFO)
+        logger.addHandler(logging.StreamHandler())
 
 
 def log_to_stderr(format: LogFormat = LogFormat.TEXT) -> None:

@@ -5,6 +5,9 @@ counts as a supplier without events until the first of those suppliers opens. Th
 and get prefixes as suppliers' names do.
 """
 
+import re
+
+_SHARD = re.compile(r"/\d+(?=of\d+/)")  # its number, in a prefix
 PARENT = "\x1fparent"  # follows the prefix of a parent's streams
 SOURCE = "\x1fsource"  # follows the name of a source
 
@@ -19,7 +22,12 @@ def stem_of(placeholder: str) -> str:
 
 
 def stands_for(placeholder: str, supplier: str) -> bool:
-    return not is_placeholder(supplier) and f"{supplier}/".startswith(f"{stem_of(placeholder)}/")
+    """Whether a supplier is one of those that a placeholder waits for. That of a parent may come
+    through another shard, since each supplier passes only one of the shards that divide them."""
+    stem, name = f"{stem_of(placeholder)}/", f"{supplier}/"
+    if placeholder.endswith(PARENT):
+        stem, name = _SHARD.sub("/", stem), _SHARD.sub("/", name)
+    return not is_placeholder(supplier) and name.startswith(stem)
 
 
 def shown(name: str) -> str:

@@ -31,6 +31,11 @@ class InputOrder(StageActivity):
         return ""
 
     @property
+    def laggards(self) -> tuple[str, ...]:
+        """The suppliers that cause the `stall`."""
+        return ()
+
+    @property
     def sidelined(self) -> set[str]:
         """The suppliers that the stage or an upstream step has sidelined."""
         return {*self.standing.sidelined, *self.sidelined_above}

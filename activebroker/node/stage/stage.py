@@ -333,6 +333,11 @@ class Stage:
             checkpointer.note_letters()
         checkpointer.schedule.urge()
 
+    def own_backlog(self) -> list[Chunk]:
+        """Return the unfinished input; none while a checkpoint holds the stage back."""
+        unfinished = () if self.processor.checkpointer.holds else self.processor.unfinished
+        return [each for _, each in unfinished if isinstance(each, Chunk)]
+
     @property
     def acknowledges_when_stored(self) -> bool:
         """Whether the inputs of the checkpoint under way are acknowledged once that is stored."""

@@ -98,7 +98,7 @@ def _with_backlog(counted: StageStatus, stage: Processor) -> StageStatus:
         tables=stage.tables.awaited,
         waits_for=shown(standing.holder),
         stall=stage.tables.waits or stage.order.stall,
-        laggards=tuple(map(shown, stage.order.stalls.laggards)) if stage.order.stall else (),
+        laggards=tuple(map(shown, stage.order.laggards)),
         waiting_events=standing.waiting,
         wrong_clocks=standing.wrong_clocks,
         is_unsettled=stage.checkpointer.is_pending or not stage.scheduler.allows(StageTask.SETTLE),

@@ -98,6 +98,10 @@ class TimeOrder(InputOrder):
     def stall(self) -> str:
         return self.stalls.text
 
+    @property
+    def laggards(self) -> tuple[str, ...]:
+        return self.stalls.laggards if self.stall else ()
+
     @blocks(StageTask.DRAIN)
     def busy(self) -> bool:
         """The runner has something to do without further input."""

@@ -69,11 +69,7 @@ class Lags:
         that has to wait for its subscribers is not behind by itself."""
         before, self._taken = self._taken, {}
         for id, stage in self._plane.awake.items():
-            if not stage.outlet.ready or stage.processor.checkpointer.holds:
-                continue
-            if chunks := [
-                each for _, each in stage.processor.unfinished if isinstance(each, Chunk)
-            ]:
+            if stage.outlet.ready and (chunks := stage.own_backlog()):
                 taken = stage.counters.taken_events, self._plane.context.now
                 self._taken[id] = before[id] if before.get(id, (None,))[0] == taken[0] else taken
                 row = LagStatus("step", stage.spec.channel, inlet=id, node=self._plane.context.here)

@@ -8,7 +8,7 @@ from activebroker.core.digests import digest_of
 from activebroker.node.blocks.block_compression import pack
 from activebroker.node.inputs import BlocksOffered
 from activebroker.protocol.files import KeepBlocks, block_name
-from activebroker.simulation.jobs.programs import Programs, Script, is_ready, succeeded
+from activebroker.simulation.jobs.programs import LOOK, Programs, Script, is_ready, succeeded
 from activebroker.simulation.model.scenario import Step
 from activebroker.simulation.world.users import pick
 
@@ -37,7 +37,9 @@ def store_file(programs: Programs, step: Step) -> Script[None]:
     if (reader := pick(readers, step.place)) is None or world.options.members:
         return
     expected = {block_name(digest): block for digest, block in blocks.items()}
-    yield reader, (read := reader.read_blocks(tuple(expected)))
+    read = reader.read_blocks(tuple(expected))
+    while not read.done and reader.alive and is_ready(reader):
+        yield LOOK
     may_be_gone = world.env.now - began >= UNUSED or (world.era != era and not world.options.data)
     is_excused = read.result is None and (may_be_gone or not is_ready(reader))
     if succeeded(read) and read.result != expected and not is_excused:

@@ -505,6 +505,20 @@ RUN = {
         @
         assert len(results(alerts)) == N // 2
     """,
+    "models/sentiment": """
+        Path("models/sentiment").mkdir(parents=True)
+        write("models/sentiment/weight", "2")
+        class Score:
+            def __init__(self, folder):
+                self.weight = int((folder / "weight").read_text())
+            def __call__(self, batch):
+                return {"score": [self.weight] * len(batch)}
+        texts = fabric.channel("texts", ab.Json)
+        @
+        with scored.subscribe(timeout=30) as events, texts.supplier() as supplier:
+            supplier.publish({"text": "good"})
+            assert next(iter(events)).content == {"score": 2}
+    """,
     "print(letter.traceback)": f"""
         {ORDERS}
         totals = orders.map(lambda e: {{"n": 1 / e.id}})

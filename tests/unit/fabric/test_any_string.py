@@ -250,7 +250,7 @@ def reported(fabric, filter):
     """The first failure of a filter that gets an event, and moves."""
     channel = new(fabric)
     derived = channel.derive(filter, at="atlanta")
-    with suppress(ab.errors.MoveFailed):  # if the filter fails in its snapshot
+    with suppress(ab.errors.ActiveBrokerError):  # if it fails in its snapshot, or stops
         through(channel, derived, Note("bad"), Note("good"), move="dallas")
     assert derived.errors.wait(1, PATIENCE)
     return next(iter(derived.errors))

@@ -173,3 +173,40 @@ def test_a_package_brings_the_data_files_of_its_revision(tmp_path, monkeypatch, 
         assert result(fabric) == {"text": "7"}
         fabric.rollback("j")
         assert result(fabric) == {"text": "19"}
+
+
+class Rated(ab.FIFOFilter):
+    shared = True
+
+    def __init__(self, rate):
+        self.rate, self.total = rate, 0
+
+    def on_start(self):
+        self.forms = [str(self.rate), Path(self.rate)]
+
+    def enqueue(self, event):
+        self.total += sum(int(Path(each).read_text()) for each in [self.rate, *self.forms])
+        self.forward(self.total)
+
+
+class RatedByCard(Rated):
+    def key(self, event):
+        return event.content["card"]
+
+
+@pytest.mark.parametrize("step", [Rated, RatedByCard])
+def test_a_state_finds_its_file_where_the_folders_are_others(step, tmp_path, monkeypatch):
+    (rate := tmp_path / "rate.txt").write_text("1")
+    for expected in (3, 6):
+        (folder := tmp_path / str(expected)).mkdir()
+        monkeypatch.setattr(tempfile, "tempdir", str(folder))
+        with ab.Fabric(["hub"], data=tmp_path / "data") as fabric:
+            orders = fabric.channel("orders", ab.Json)
+            if expected == 3:
+                orders.derive((step, ab.File(rate)), name="totals", at="hub")
+            with fabric.channel("totals").subscribe(timeout=20) as events:
+                till = orders.supplier("till")
+                till.publish({"card": "a"})
+                till.flush(acknowledged=True)
+                assert next(iter(events)).content == expected
+        shutil.rmtree(folder)

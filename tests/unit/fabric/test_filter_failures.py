@@ -115,7 +115,7 @@ def test_many_failures_are_all_counted(fabric: ab.Fabric, channel: ab.Channel) -
     assert [failure.seq for failure in derived.errors] == list(range(3000))
 
 
-def test_a_filter_that_cannot_be_made_where_it_runs_loses_events_visibly(
+def test_a_filter_that_cannot_be_made_where_it_runs_stops(
     channel: ab.Channel,
 ) -> None:
     class Picky(Dear):
@@ -125,12 +125,8 @@ def test_a_filter_that_cannot_be_made_where_it_runs_loses_events_visibly(
     derived = channel.derive((Picky, 0), at="atlanta")
     with derived.subscribe(timeout=PATIENCE) as events, channel.supplier("NYSE") as nyse:
         nyse.publish_batch(trades(1, 2))
-        channel.close()
-        assert list(events) == []
-    assert derived.errors.wait(2)
-    assert [failure.error for failure in derived.errors] == [
-        "ZeroDivisionError: division by zero"
-    ] * 2
+        with pytest.raises(ab.errors.FilterStopped, match="ZeroDivisionError"):
+            list(events)
 
 
 # --- the policy to stop -----------------------------------------------------------------------

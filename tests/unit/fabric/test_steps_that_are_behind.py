@@ -37,8 +37,8 @@ def test_two_steps_that_hang_are_named_and_not_the_step_before_them(tmp_path):
         results = [each.subscribe(timeout=20) for each in steps]
         rows.supplier("shop").publish({"gate": str(gate := tmp_path / "gate")})
         try:
-            until(lambda: len(found(fabric)) >= 2, "both are found")
-            assert found(fabric) == [("behind", "atlanta"), ("behind", "dallas")]
+            both = [("behind", "atlanta"), ("behind", "dallas")]
+            until(lambda: found(fabric) == both, "both are found, and nothing else")
         finally:
             gate.touch()
         assert all(next(iter(each)) for each in results)

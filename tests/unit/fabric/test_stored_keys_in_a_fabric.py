@@ -14,7 +14,7 @@ from killable_for_tests import NAMES, Cluster
 from stored_keys_for_tests import Tally, Visit, visit_all
 
 import activebroker as ab
-from activebroker.cli.process_state import PROGRESS_LOG
+from activebroker.cli.process_state import PROGRESS_LOGS
 from activebroker.core.errors import (
     ApplyFailed,
     FilterStopped,
@@ -144,7 +144,7 @@ def test_the_old_version_runs_during_a_migration(fabric, started, monkeypatch, c
     monkeypatch.setattr(migration, "LOG_EVERY", 0.0)
     with tallies.subscribe() as events, fabric.channel("visits").supplier("web") as web:
         assert visit_all(web, events, KEYS) == {1}
-        with caplog.at_level("INFO", PROGRESS_LOG):
+        with caplog.at_level("INFO", PROGRESS_LOGS[0]):
             if how == "upgrade":
                 tallies.upgrade(Started)
             else:

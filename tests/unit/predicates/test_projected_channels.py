@@ -171,7 +171,7 @@ def in_python(target: Any, contents: list[Any], output: EventType) -> Any:
             else:
                 made = [content] if target(content) else []
             plain = list | str | int | float if output.cls is ab.Json else ()  # only as results
-            if isinstance(target, ab.Map) and output.cls is ab.Json:
+            if output.cls is ab.Json:
                 made = [without_nan(each) for each in made]
             results += [e if isinstance(e, plain) else carried(output, e) for e in made]
         except Exception as error:  # noqa: BLE001 - whatever the filter raises

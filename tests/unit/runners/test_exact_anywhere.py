@@ -1,9 +1,11 @@
 """An exact filter needs no code of its own: its predicate stands in where that cannot run."""
 
+import hashlib
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
+import cloudpickle
 import msgspec
 import pytest
 
@@ -61,6 +63,9 @@ def packed(given: object, **changes: Any) -> Envelope:
     spec = given if isinstance(given, FilterSpec) else FilterSpec.of(given)
     type_ = EventType.of(Order)
     envelope = pack(spec, type_, analyse(spec, type_), key=KEY)
+    if "python" in changes:  # bytecode without its source, as release 0.5 has stored it
+        body = cloudpickle.dumps(lambda: None)
+        changes = {"body": body, "code_hash": hashlib.sha256(body).hexdigest()} | changes
     return signed(envelope, KEY, **changes)
 
 

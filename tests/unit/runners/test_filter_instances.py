@@ -114,7 +114,9 @@ def test_a_hook_that_raises_is_a_failure_without_a_number(hook: str) -> None:
     (failure,) = [failure for result in results for failure in result.failures]
     assert (failure.supplier, failure.seq) == ("NYSE", -1)
     assert failure.error == f"RuntimeError: {hook}"
-    assert seqs(results[0]) == [0]
+    assert (seqs(results[0]), results[0].stopped) == (
+        ([], True) if hook == "on_start" else ([0], False)
+    )
 
 
 def test_the_policy_stop_counts_for_hooks_too() -> None:

@@ -230,7 +230,7 @@ def test_a_content_forwarded_without_its_event_is_a_failure_that_says_what_to_do
     assert "got Trade. Use super().enqueue(event.replace(content))" in result.failures[0].error
 
 
-def test_a_constructor_that_raises_loses_the_batch_visibly_and_is_tried_again() -> None:
+def test_a_constructor_that_raises_stops_the_filter() -> None:
     class Broken(FIFOFilter):
         def __init__(self, limit: int) -> None:
             self.limit = 1 // limit
@@ -238,12 +238,9 @@ def test_a_constructor_that_raises_loses_the_batch_visibly_and_is_tried_again() 
         def enqueue(self, event: Event) -> None:
             super().enqueue(event)
 
-    run = runner((Broken, 0))
-    for first in (0, 2):
-        result = run.run([trades(1, 2, first=first)])
-        assert result.batches == []
-        assert lost(result) == [("NYSE", first), ("NYSE", first + 1)]
-        assert result.failures[0].error.startswith("ZeroDivisionError")
+    result = runner((Broken, 0)).run([trades(1, 2)])
+    assert (result.batches, lost(result), result.stopped) == ([], [("NYSE", 0)], True)
+    assert result.failures[0].error.startswith("ZeroDivisionError")
 
 
 # --- other parameters -------------------------------------------------------------------------

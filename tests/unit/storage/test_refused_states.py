@@ -5,8 +5,10 @@ import types
 
 import pytest
 from durable_for_tests import Order, Sum, channel_status, pay, until
+from pythons_for_tests import as_if_another_python
 
 import activebroker as ab
+from activebroker.pickling import sources
 from activebroker.state import format as state_format
 
 
@@ -28,7 +30,13 @@ class Needy(Sum):
 
 
 def another_python(patch):
-    patch.setattr(state_format, "_PYTHON", bytes([3, 99]))
+    """One that cannot compile the lambdas."""
+    as_if_another_python(patch)
+    patch.setattr(state_format, "PYTHON", (3, 99))
+    compiled = sources._compiled
+    patch.setattr(
+        sources, "_compiled", lambda *a: (a[1].name != "<lambda>" and compiled(*a)) or None
+    )
 
 
 def an_older_release(patch):

@@ -240,7 +240,7 @@ class Raises(Sum):
 
 def test_an_exception_is_reported_as_from_a_thread(bench):
     stage = bench.load(Raises)
-    assert stage.run(1) == [1]
+    assert stage.run(1) == [] and stage.result.stopped
     (failure,) = stage.result.failures
     assert failure.error == "ValueError: \\ud83d"
     assert "in on_start" in failure.traceback.splitlines()[1]
